@@ -18,6 +18,8 @@ LINUX_TESTS += enospc_in_preallocated_space_rejects_writes_and_blocks_stop faile
 # These tests need holes in files, or TCP_NOTSENT_LOWAT.
 LINUX_TESTS += a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers released_space_is_freed_and_reads_as_zeros \
 	server_starts_if_the_send_buffer_cannot_be_limited unread_response_is_counted_until_it_is_sent watch_buffers_are_bounded_and_counted
+# These tests need io_submit.
+LINUX_TESTS += submission_queue
 # These tests need the allocator's hooks for a Linux kernel that does not overcommit memory.
 LINUX_TESTS += server_survives_deletes_and_expiry_if_the_kernel_does_not_overcommit \
 	server_survives_deletes_and_expiry_if_the_overcommit_setting_is_hidden

@@ -3,23 +3,32 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `linux` | Linux's own system calls, and its files in /proc and /sys |
+//! | `aio` | Linux's calls for a batch of socket transfers |
 //! | `portable` | The fallbacks for those operations, which need only POSIX |
 //! | `posix` | The operations that need no fallback, but have no safe wrapper |
 //! | `processor` | Processor instructions |
+//! | `transfers` | Reading and writing many sockets at once |
 //!
 //! The feature `portable` selects the fallbacks on Linux too. `make test-portable` runs the tests with it.
 
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod aio;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod portable;
 mod posix;
 mod processor;
+mod transfers;
 
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+use aio::SubmissionQueue;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use linux as system;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as system;
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+use portable::SubmissionQueue;
 pub use posix::{CpuTime, cpu_time, is_signal_ignored, physical_memory_bytes, sync_directory};
 pub use processor::prefetch;
 pub use system::{
@@ -28,6 +37,7 @@ pub use system::{
     limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole, register_barrier, resident_memory,
     set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot, unanswered,
 };
+pub use transfers::{TRANSFERS_MAX, Transfer, Transfers};
 
 /// The attempts of a TCP connection to reach its remote host that have had no response.
 #[derive(Clone, Copy, Debug)]

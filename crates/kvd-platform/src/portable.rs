@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
-use crate::{ResidentMemory, Unanswered};
+use crate::{ResidentMemory, Transfer, Unanswered};
 
 pub const IS_LINUX: bool = false;
 
@@ -151,4 +151,19 @@ pub fn register_barrier() -> bool {
 
 pub fn barrier_on_all_threads() {
     unreachable!("the barrier cannot be registered");
+}
+
+/// Attempts no transfer, so each one needs a system call of its own.
+pub(crate) struct SubmissionQueue;
+
+impl SubmissionQueue {
+    pub(crate) fn open() -> io::Result<SubmissionQueue> {
+        Ok(SubmissionQueue)
+    }
+
+    pub(crate) fn submit(&mut self, _transfers: &mut [Transfer<'_>]) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn close(self) {}
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -80,7 +81,6 @@ pub(crate) async fn serve(
         return Ok(NodeRequest::serve(incoming, |request| backend.respond_to_node(request)).await?);
     }
 
-    let stream = Stream::Tls(Box::new(incoming));
     match purpose {
         Purpose::Members | Purpose::Replicas(_) | Purpose::Groups | Purpose::Node => unreachable!("served above"),
         Purpose::Calls => {
@@ -94,15 +94,19 @@ pub(crate) async fn serve(
                 let services = Rc::clone(&services);
                 async move { store.serve_rpc(&request, &*services).await }
             };
-            Ok(rpc::serve(stream, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
+            Ok(rpc::serve(incoming, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
         }
         Purpose::Rest(client) => {
-            let info = ConnectionInfo::forwarded(client, &stream)?;
-            rest::serve(&services.rest, stream, info, false, timer, stopping).await
+            let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;
+            let transport = stream.transport().clone();
+            let client = services.rest.client_state(ConnectionInfo::forwarded(client, &stream)?, &timer, false);
+            transport.drive(pin!(rest::serve(&services.rest, stream, &client, &stopping))).await
         }
         Purpose::Resp(client) => {
+            let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;
+            let transport = stream.transport().clone();
             let info = ConnectionInfo::forwarded(client, &stream)?;
-            Ok(resp::serve(&services.resp, stream, &info, &timer, stopping).await?)
+            Ok(transport.drive(pin!(resp::serve(&services.resp, stream, &info, &timer, &stopping))).await?)
         }
     }
 }

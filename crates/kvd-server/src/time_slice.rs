@@ -1,5 +1,7 @@
 //! Limits how long one connection runs before its worker serves the others. Tokio's own budget counts I/O operations, each of
 //! which can bring any amount of work.
+//!
+//! The responses that the worker's batch holds must not wait for long work, so this module also sends them.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -8,6 +10,8 @@ use std::task::ready;
 use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
+
+use crate::net::transport::batch;
 
 const SLICE: Duration = Duration::from_micros(750);
 
@@ -31,6 +35,7 @@ pub(crate) fn sliced<F: Future>(connection: F) -> impl Future<Output = F::Output
             ready!(pin!(yield_now()).poll(context));
         }
 
+        batch::send_overdue(Instant::now);
         STARTED.set(None);
         let result = connection.as_mut().poll(context);
         must_yield = HAS_MOVED_MUCH.take();
@@ -44,11 +49,14 @@ pub(crate) fn sliced<F: Future>(connection: F) -> impl Future<Output = F::Output
 pub(crate) fn note_transfer(bytes: usize) {
     if bytes >= LONG_TRANSFER_BYTES {
         HAS_MOVED_MUCH.set(true);
+        batch::send_held();
     }
 }
 
 #[inline]
 pub(crate) fn is_over(now: Instant) -> bool {
+    batch::send_overdue(|| now);
+
     let Some(started) = STARTED.get() else {
         STARTED.set(Some(now));
         return false;
@@ -62,8 +70,9 @@ pub(crate) fn is_over_at(index: usize) -> bool {
     (index + 1).is_multiple_of(ITEMS_PER_CHECK) && is_over(Instant::now())
 }
 
-/// Lets the other connections run.
+/// Lets the other connections run, and sends their responses.
 pub(crate) async fn end() {
     yield_now().await;
+    batch::send_held();
     STARTED.set(None);
 }

@@ -1,6 +1,7 @@
 //! The worker threads, one per core. Each has its own single-threaded runtime, so a connection stays on one thread.
 //! This module starts and stops the workers and assigns connections to them.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -22,6 +23,7 @@ use crate::net::connection_info::ConnectionInfo;
 use crate::net::listener::{NewConnection, are_connections_short};
 use crate::net::stream::Protocol;
 use crate::net::timeouts::{Conditions, Timeouts};
+use crate::net::transport::batch;
 use crate::peer::{self, Services};
 use crate::state::WorkerState;
 use crate::{backup, resp, rest, sentinel, time_slice};
@@ -127,6 +129,7 @@ async fn serve(
     let mut timeouts =
         Timeouts::new(&server.config.limits, server.connections.len(), Rc::clone(&worker.clock), &worker.allowance);
 
+    tokio::task::spawn_local(batch::send_after_each_turn());
     if index == 0 {
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));
     }
@@ -154,6 +157,7 @@ async fn serve(
     };
 
     drop(inquiries);
+    batch::close();
 
     let open = || server.connections[index].open();
     let Ok(timeout) = timeout else {
@@ -207,22 +211,32 @@ impl Dispatcher {
 
         let services = Rc::clone(&self.protocols);
         let task_timer = Rc::clone(&timer);
-        let mut stopping = self.stopping.subscribe();
+        // The worker stops only after every task has dropped this receiver, and so has sent its last responses.
+        let stopping = self.stopping.subscribe();
         // Each protocol has its own task type, so that a task is only as large as its protocol needs.
         let task = match protocol {
             Protocol::Rest | Protocol::Private => spawn(ended, async move {
-                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
-                let info = ConnectionInfo::new(&stream)?;
-                rest::serve(&services.rest, stream, info, protocol == Protocol::Private, task_timer, stopping).await
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &stopping).await?;
+                let transport = stream.transport().clone();
+                let client = services.rest.client_state(
+                    ConnectionInfo::new(&stream)?,
+                    &task_timer,
+                    protocol == Protocol::Private,
+                );
+                transport.drive(pin!(rest::serve(&services.rest, stream, &client, &stopping))).await
             }),
             Protocol::Resp => spawn(ended, async move {
-                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &stopping).await?;
+                let transport = stream.transport().clone();
                 let info = ConnectionInfo::new(&stream)?;
-                Ok(resp::serve(&services.resp, stream, &info, &task_timer, stopping).await?)
+                Ok(transport.drive(pin!(resp::serve(&services.resp, stream, &info, &task_timer, &stopping))).await?)
             }),
             Protocol::Sentinel => spawn(ended, async move {
-                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
-                Ok(sentinel::serve(&services.resp.worker, stream, &task_timer, &stopping).await?)
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &stopping).await?;
+                let transport = stream.transport().clone();
+                Ok(transport
+                    .drive(pin!(sentinel::serve(&services.resp.worker, stream, &task_timer, &stopping)))
+                    .await?)
             }),
             Protocol::Peer => spawn(ended, peer::serve(services, socket, task_timer, stopping)),
         };

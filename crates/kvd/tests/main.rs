@@ -1,6 +1,7 @@
 //! Integration tests that run the real `kvd` binary.
 
 mod access;
+mod batching;
 mod client;
 mod clock;
 mod cluster;

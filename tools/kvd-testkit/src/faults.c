@@ -1,12 +1,15 @@
 /* A fault injection library that faults.rs preloads into a server. Environment variables select disk, clock and socket faults.
  * Calls to libc are intercepted here, and direct system calls are intercepted by a seccomp filter. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/aio_abi.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -72,6 +75,30 @@ int setsockopt(int socket, int level, int name, const void *value, socklen_t len
     return (int)syscall(SYS_setsockopt, socket, level, name, value, length);
 }
 
+/* If FAULTS_SHORT_SUBMISSIONS is set, io_submit omits some transfers at the end, and shortens every second write. */
+long syscall(long number, ...)
+{
+    static long (*real_syscall)(long, ...);
+    if (real_syscall == NULL)
+        real_syscall = dlsym(RTLD_NEXT, "syscall");
+
+    long args[6];
+    va_list list;
+    va_start(list, number);
+    for (int index = 0; index < 6; index++)
+        args[index] = va_arg(list, long);
+    va_end(list);
+
+    if (number == SYS_io_submit && getenv("FAULTS_SHORT_SUBMISSIONS") != NULL) {
+        struct iocb **requests = (struct iocb **)args[2];
+        args[1] -= rand() % 3 % args[1];
+        for (long index = 0; index < args[1]; index++)
+            if (requests[index]->aio_lio_opcode == IOCB_CMD_PWRITE && rand() % 2 == 0)
+                requests[index]->aio_nbytes -= rand() % requests[index]->aio_nbytes;
+    }
+    return real_syscall(number, args[0], args[1], args[2], args[3], args[4], args[5]);
+}
+
 /* The system clock offset in milliseconds, from the file FAULTS_CLOCK. */
 static const volatile long long *ahead_ms;
 
@@ -98,6 +125,15 @@ __attribute__((constructor)) static void set_clock(void)
     close(file);
 }
 
+static void install_filter(struct sock_filter *filter, unsigned short length)
+{
+    const struct sock_fprog program = {.len = length, .filter = filter};
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) != 0) {
+        perror("system calls can't be filtered");
+        _exit(99);
+    }
+}
+
 /* Makes writes to any file fail permanently at or after offset FAULTS_WRITE_FROM, or with ENOSPC from FAULTS_FULL_FROM. */
 __attribute__((constructor)) static void begin(void)
 {
@@ -115,9 +151,37 @@ __attribute__((constructor)) static void begin(void)
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (full != NULL ? ENOSPC : EIO)),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
-    const struct sock_fprog program = {.len = sizeof filter / sizeof *filter, .filter = filter};
-    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) != 0) {
-        perror("system calls can't be filtered");
-        _exit(99);
+    install_filter(filter, sizeof filter / sizeof *filter);
+}
+
+/* Makes the system call that FAULTS_REFUSED_CALL names fail with EPERM. */
+__attribute__((constructor)) static void refuse_call(void)
+{
+    static const struct {
+        const char *name;
+        unsigned number;
+    } calls[] = {
+        {"io_setup", SYS_io_setup},
+        {"io_submit", SYS_io_submit},
+        {"io_getevents", SYS_io_getevents},
+        {"io_uring_setup", SYS_io_uring_setup},
+    };
+    const char *name = getenv("FAULTS_REFUSED_CALL");
+    if (name == NULL)
+        return;
+
+    for (size_t index = 0; index < sizeof calls / sizeof *calls; index++) {
+        if (strcmp(name, calls[index].name) != 0)
+            continue;
+        struct sock_filter filter[] = {
+            BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+            BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, calls[index].number, 0, 1),
+            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM),
+            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+        };
+        install_filter(filter, sizeof filter / sizeof *filter);
+        return;
     }
+    fprintf(stderr, "unknown system call: %s\n", name);
+    _exit(99);
 }

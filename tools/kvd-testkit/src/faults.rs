@@ -96,6 +96,16 @@ impl Faults {
         self.preload(args, "FAULTS_UNSENT", "refused".to_owned())
     }
 
+    /// Configures a server for which a seccomp filter refuses one of the system calls for asynchronous I/O.
+    pub fn of_refused_call(&self, name: &str, args: &[&str]) -> Launch {
+        self.preload(args, "FAULTS_REFUSED_CALL", name.to_owned())
+    }
+
+    /// Configures a server for which `io_submit` accepts only some of its transfers, and sends only a part of each write.
+    pub fn of_short_submissions(&self, args: &[&str]) -> Launch {
+        self.preload(args, "FAULTS_SHORT_SUBMISSIONS", "yes".to_owned())
+    }
+
     /// Configures a server whose system clock is controlled by `set_clock`.
     pub fn of_clock(&self, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_CLOCK", self.clock().display().to_string())

@@ -269,6 +269,11 @@ impl Links {
         refused.map_or(Ok(stream), |reason| Err(refuse(&reason)))
     }
 
+    /// Returns the TLS configuration of incoming connections.
+    pub fn acceptor(&self) -> &TlsAcceptor {
+        &self.acceptor
+    }
+
     /// Authenticates an incoming connection, and fails unless it comes from a member. Only the handshake is read before
     /// that check.
     pub fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Purpose, Incoming)>> {

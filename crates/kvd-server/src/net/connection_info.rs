@@ -26,14 +26,14 @@ pub(crate) struct ConnectionInfo {
 
 impl ConnectionInfo {
     pub(crate) fn new(stream: &Stream) -> io::Result<ConnectionInfo> {
-        let (address, local) = stream.addresses()?.unzip();
+        let (address, local) = stream.transport().addresses()?.unzip();
         let is_tls = address.map(|_| matches!(stream, Stream::Tls(_)));
         Ok(ConnectionInfo { address, local, names: client_names(stream), is_tls, is_forwarded: false, marker: None })
     }
 
     /// Describes a client whose connection another member proxies over `stream`.
     pub(crate) fn forwarded(client: Client, stream: &Stream) -> io::Result<ConnectionInfo> {
-        let local = stream.addresses()?.map(|(_, local)| local);
+        let local = stream.transport().addresses()?.map(|(_, local)| local);
         Ok(ConnectionInfo {
             address: client.socket_addr(),
             local,

@@ -1,4 +1,4 @@
-//! Sockets: listening, TLS, timeouts and writing. Nothing here knows the store or the meaning of a request.
+//! Sockets: listening, TLS, timeouts, batching and writing. Nothing here knows the store or the meaning of a request.
 
 pub(crate) mod certificate;
 pub(crate) mod closings;
@@ -12,5 +12,6 @@ pub(crate) mod stopping;
 pub(crate) mod stream;
 pub(crate) mod timeouts;
 pub(crate) mod tls;
+pub(crate) mod transport;
 pub(crate) mod unix_socket;
 pub(crate) mod write_output;

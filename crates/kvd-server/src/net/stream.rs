@@ -3,21 +3,21 @@
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
-use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 
-use futures_util::FutureExt as _;
 use kvd_store::every;
 use rustls::pki_types::CertificateDer;
-use socket2::SockRef;
-use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::timeouts::DISCONNECT_CHECK_PERIOD;
+use super::timeouts::{ConnectionTimer, DISCONNECT_CHECK_PERIOD};
+use super::transport::{Socket, Transport};
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,45 +60,53 @@ impl Accepted {
 
 /// A connection that is registered with a worker's runtime.
 pub(crate) enum Stream {
-    Tcp(TcpStream),
-    Unix(UnixStream),
-    /// Boxed because it is much larger than the other variants.
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(Transport),
+    /// Boxed because it is much larger than the other variant.
+    Tls(Box<TlsStream<Transport>>),
 }
 
 impl Stream {
-    /// Returns the peer and local addresses, or `None` for a Unix socket.
-    pub(crate) fn addresses(&self) -> io::Result<Option<(SocketAddr, SocketAddr)>> {
-        let socket = match self {
-            Stream::Tcp(socket) => socket,
+    /// Moves a TLS session that `acceptor` has established from its socket to a [`Transport`].
+    pub(crate) async fn from_tls(
+        established: TlsStream<TcpStream>,
+        acceptor: &TlsAcceptor,
+        timer: &Rc<ConnectionTimer>,
+    ) -> io::Result<Stream> {
+        let (socket, session) = established.into_inner();
+        let transport = Transport::new(Socket::Tcp(socket), timer).await;
+
+        // The acceptor finds that the handshake is complete, and only wraps the session.
+        let stream = acceptor.accept_with(transport, |unused| *unused = session).await?;
+        Ok(Stream::Tls(Box::new(stream)))
+    }
+
+    pub(crate) fn transport(&self) -> &Transport {
+        match self {
+            Stream::Plain(transport) => transport,
             Stream::Tls(stream) => stream.get_ref().0,
-            Stream::Unix(_) => return Ok(None),
-        };
-        Ok(Some((socket.peer_addr()?, socket.local_addr()?)))
+        }
     }
 
     /// Returns the client's verified certificate, if it presented one.
     pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Stream::Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
-            _ => None,
+            Stream::Plain(_) => None,
         }
     }
 
     /// Polls until data is available or the client has closed the connection.
     pub(crate) fn poll_read_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(socket) => socket.poll_read_ready(context),
-            Stream::Unix(socket) => socket.poll_read_ready(context),
+            Stream::Plain(transport) => transport.poll_read_ready(context),
             Stream::Tls(stream) => poll_plain_text(stream, context).map_ok(drop),
         }
     }
 
-    /// Polls until more data can be written and all buffered data has reached the socket.
+    /// Polls until more data can be written and the TLS layer has no buffered data.
     pub(crate) fn poll_write_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Tcp(socket) => socket.poll_write_ready(context),
-            Stream::Unix(socket) => socket.poll_write_ready(context),
+            Stream::Plain(transport) => transport.poll_write_ready(context),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
@@ -107,31 +115,12 @@ impl Stream {
         poll_fn(|context| self.poll_write_ready(context)).await
     }
 
-    /// Waits until the connection has failed.
-    pub(crate) async fn failed(&self) -> io::Result<()> {
-        match self {
-            Stream::Tcp(socket) => socket.ready(Interest::ERROR).await.map(drop),
-            Stream::Unix(socket) => socket.ready(Interest::ERROR).await.map(drop),
-            Stream::Tls(stream) => stream.get_ref().0.ready(Interest::ERROR).await.map(drop),
-        }
-    }
-
-    /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
-    pub(crate) fn is_read_closed(&self) -> bool {
-        let ready = match self {
-            Stream::Tcp(socket) => socket.ready(Interest::READABLE).now_or_never(),
-            Stream::Unix(socket) => socket.ready(Interest::READABLE).now_or_never(),
-            Stream::Tls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
-        };
-        ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
-    }
-
     /// Waits until the client has closed its side of the connection, or the connection has failed.
     pub(crate) async fn read_closed(&mut self) {
         if matches!(poll_fn(|context| self.poll_peek(context)).await, Ok(1..)) {
             // Unread data keeps the socket readable, so the end of the stream causes no further wake-up.
             let mut checks = every(DISCONNECT_CHECK_PERIOD);
-            while !self.is_read_closed() {
+            while !self.transport().is_read_closed() {
                 checks.tick().await;
             }
         }
@@ -141,64 +130,49 @@ impl Stream {
     #[inline]
     pub(crate) fn has_buffered_output(&self) -> bool {
         match self {
-            Stream::Tcp(_) | Stream::Unix(_) => false,
+            Stream::Plain(_) => false,
             Stream::Tls(stream) => stream.get_ref().1.wants_write(),
         }
     }
 
     #[inline]
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Stream::Tcp(socket) => socket.try_write(bytes),
-            Stream::Unix(socket) => socket.try_write(bytes),
-            Stream::Tls(_) => self.try_write_vectored(&[IoSlice::new(bytes)]),
-        }
+        self.try_write_vectored(&[IoSlice::new(bytes)])
     }
 
+    #[inline]
     pub(crate) fn try_write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Stream::Tcp(socket) => socket.try_write_vectored(pieces),
-            Stream::Unix(socket) => socket.try_write_vectored(pieces),
-            Stream::Tls(stream) => {
-                // A no-op waker is enough, because a caller that gets `WouldBlock` waits in `poll_write_ready`.
-                let context = &mut Context::from_waker(Waker::noop());
-                if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
-                    return Err(ErrorKind::WouldBlock.into());
-                }
-                match Pin::new(stream).poll_write_vectored(context, pieces) {
-                    Poll::Ready(written) => written,
-                    Poll::Pending => Err(ErrorKind::WouldBlock.into()),
-                }
-            }
+            Stream::Plain(transport) => transport.try_write(pieces),
+            Stream::Tls(stream) => try_encrypt(stream, pieces),
         }
     }
 
     /// Returns 1 if data is available and 0 at end of stream, without consuming anything.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let mut byte = [MaybeUninit::uninit()];
-        loop {
-            let peeked = match self {
-                Stream::Tcp(socket) => {
-                    ready!(socket.poll_read_ready(context))?;
-                    socket.try_io(Interest::READABLE, || SockRef::from(&*socket).peek(&mut byte))
-                }
-                Stream::Unix(socket) => {
-                    ready!(socket.poll_read_ready(context))?;
-                    socket.try_io(Interest::READABLE, || SockRef::from(&*socket).peek(&mut byte))
-                }
-                Stream::Tls(stream) => return poll_plain_text(stream, context).map_ok(|text| text.min(1)),
-            };
-            match peeked {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                peeked => return Poll::Ready(peeked),
-            }
+        match self {
+            Stream::Plain(transport) => transport.poll_peek(context),
+            Stream::Tls(stream) => poll_plain_text(stream, context).map_ok(|text| text.min(1)),
         }
+    }
+}
+
+/// Writes as much of `pieces` as the TLS layer accepts, once it has passed on its earlier output.
+fn try_encrypt(stream: &mut TlsStream<Transport>, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    // A no-op waker is enough, because a caller that gets `WouldBlock` waits in `poll_write_ready`.
+    let context = &mut Context::from_waker(Waker::noop());
+    if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    match Pin::new(stream).poll_write_vectored(context, pieces) {
+        Poll::Ready(written) => written,
+        Poll::Pending => Err(ErrorKind::WouldBlock.into()),
     }
 }
 
 /// Returns the number of decrypted bytes available, or 0 at end of stream. A missing TLS `close_notify` is not an
 /// error, because both HTTP and RESP delimit their own requests.
-fn poll_plain_text(stream: &mut TlsStream<TcpStream>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+fn poll_plain_text(stream: &mut TlsStream<Transport>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
     match Pin::new(stream).poll_fill_buf(context).map_ok(<[u8]>::len) {
         Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
         polled => polled,
@@ -209,8 +183,7 @@ impl AsyncRead for Stream {
     #[inline]
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Stream::Tcp(socket) => Pin::new(socket).poll_read(context, buffer),
-            Stream::Unix(socket) => Pin::new(socket).poll_read(context, buffer),
+            Stream::Plain(transport) => Pin::new(transport).poll_read(context, buffer),
             Stream::Tls(stream) => match Pin::new(stream).poll_read(context, buffer) {
                 Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => read,
@@ -219,12 +192,11 @@ impl AsyncRead for Stream {
     }
 }
 
-/// Evaluates the same expression for every variant of `Stream`.
+/// Evaluates the same expression for both variants of `Stream`.
 macro_rules! on {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream {
-            Stream::Tcp($inner) => $call,
-            Stream::Unix($inner) => $call,
+            Stream::Plain($inner) => $call,
             Stream::Tls($inner) => $call,
         }
     };

@@ -98,6 +98,8 @@ pub(crate) struct ConnectionTimer {
     is_streaming: Cell<bool>,
     /// Whether only the client ends the stream, in which case a disconnect must be detected.
     is_endless: Cell<bool>,
+    /// Whether the socket is too full for a response that the protocol considers sent.
+    has_unsent_output: Cell<bool>,
     /// Wakes the stream's writer when the client has read some data.
     unblocked: Cell<Option<Waker>>,
     /// Aborts the connection's task from any thread. It is set before the task first runs.
@@ -140,6 +142,7 @@ impl ConnectionTimer {
             clock,
             is_streaming: Cell::new(false),
             is_endless: Cell::new(false),
+            has_unsent_output: Cell::new(false),
             unblocked: Cell::new(None),
             abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
@@ -179,6 +182,20 @@ impl ConnectionTimer {
 
     fn enter(&self, phase: Phase) {
         self.phase.set(phase);
+        self.since.set(self.clock.get());
+    }
+
+    /// Returns the phase whose limits apply. A connection is not at rest while its client leaves a response unread.
+    fn limiting_phase(&self) -> Phase {
+        match self.phase.get() {
+            Phase::Idle | Phase::Resting | Phase::Stream if self.has_unsent_output.get() => Phase::Unread,
+            phase => phase,
+        }
+    }
+
+    /// Records whether the socket is too full for a response that the protocol considers sent.
+    pub(crate) fn set_unsent_output(&self, has_unsent_output: bool) {
+        self.has_unsent_output.set(has_unsent_output);
         self.since.set(self.clock.get());
     }
 
@@ -247,7 +264,7 @@ impl ConnectionTimer {
 
     /// Returns whether the client makes no progress while it holds memory that others need. Call this at every sweep.
     fn has_stalled(&self, now: Instant) -> bool {
-        let phase = self.phase.get();
+        let phase = self.limiting_phase();
         let holds_nothing = phase == Phase::Resting && self.account.held_bytes() == 0;
         let is_excused = holds_nothing || matches!(phase, Phase::Request | Phase::Stream | Phase::Idle);
         // Each short request completes, however slowly they follow each other.
@@ -520,7 +537,7 @@ impl Timeouts {
             return Some((Reason::Unreachable, "gets no response from its remote host".to_owned()));
         }
 
-        let phase = timer.phase.get();
+        let phase = timer.limiting_phase();
         let pause = match phase {
             Phase::Unread => "does not read its responses",
             Phase::Resting => "is idle",

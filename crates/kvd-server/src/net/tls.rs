@@ -4,6 +4,7 @@
 use super::stream::Protocol;
 use arc_swap::ArcSwapOption;
 use std::io::{self, ErrorKind};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -23,8 +24,10 @@ use tracing::warn;
 use webpki::EndEntityCert;
 
 use super::certificate::Chain;
+use super::stopping::stop_requested;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
+use super::transport::{Socket, Transport};
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -130,33 +133,37 @@ impl Accepted {
     pub(crate) async fn open(
         self,
         tls: &ArcSwapOption<Tls>,
-        timer: &ConnectionTimer,
+        timer: &Rc<ConnectionTimer>,
         protocol: Protocol,
-        stopping: &mut watch::Receiver<bool>,
+        stopping: &watch::Receiver<bool>,
     ) -> io::Result<Stream> {
-        match self {
-            Accepted::Tcp(socket) => TcpStream::from_std(socket).map(Stream::Tcp),
-            Accepted::Unix(socket) => UnixStream::from_std(socket).map(Stream::Unix),
+        let socket = match self {
+            Accepted::Tcp(socket) => Socket::Tcp(TcpStream::from_std(socket)?),
+            Accepted::Unix(socket) => Socket::Unix(UnixStream::from_std(socket)?),
             Accepted::Tls(socket) => {
                 // The handshake has the same time limit as a request header.
                 timer.has_read();
                 // Box the handshake future, so that it does not enlarge the task of every plaintext connection.
                 let tls = tls.load_full();
-                let handshaking = Box::pin(handshake(TcpStream::from_std(socket)?, tls.as_deref(), protocol));
+                let handshaking = Box::pin(handshake(TcpStream::from_std(socket)?, tls.as_deref(), timer, protocol));
                 let stream = tokio::select! {
                     stream = handshaking => stream?,
-                    _ = stopping.wait_for(|is_stopping| *is_stopping) => {
-                        return Err(io::Error::other("the server is stopping"));
-                    }
+                    () = stop_requested(stopping) => return Err(io::Error::other("the server is stopping")),
                 };
                 timer.request_ends();
-                Ok(stream)
+                return Ok(stream);
             }
-        }
+        };
+        Ok(Stream::Plain(Transport::new(socket, timer).await))
     }
 }
 
-async fn handshake(mut socket: TcpStream, tls: Option<&Tls>, protocol: Protocol) -> io::Result<Stream> {
+async fn handshake(
+    mut socket: TcpStream,
+    tls: Option<&Tls>,
+    timer: &Rc<ConnectionTimer>,
+    protocol: Protocol,
+) -> io::Result<Stream> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
         // Drain the input first. Closing a socket with unread data resets it, and the client would lose the response.
@@ -167,7 +174,8 @@ async fn handshake(mut socket: TcpStream, tls: Option<&Tls>, protocol: Protocol)
     }
 
     let tls = tls.ok_or_else(|| io::Error::other("there is no certificate"))?;
-    Ok(Stream::Tls(Box::new(tls.acceptor.accept(socket).await?)))
+    let established = tls.acceptor.accept(socket).await?;
+    Stream::from_tls(established, &tls.acceptor, timer).await
 }
 
 /// Returns the plaintext error response for a client that connects without TLS.

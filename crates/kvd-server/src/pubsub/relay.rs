@@ -11,6 +11,7 @@ use kvd_store::{AuthCache, Store, StoreError};
 use tokio::task::JoinSet;
 
 use super::channels::Channels;
+use crate::time_slice;
 
 /// The number of changes after which the relay task yields, so that subscribers can run.
 const CHANGES_AT_ONCE: usize = 256;
@@ -72,7 +73,7 @@ async fn follow(channels: Arc<Channels>, store: Store, auth: Rc<AuthCache>, part
                 channels.notify(&mut sender, events, &change.effect(), &mut channel);
             }
             drop(sender);
-            tokio::task::yield_now().await;
+            time_slice::end().await;
         }
     }
 }

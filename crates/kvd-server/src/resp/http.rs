@@ -21,6 +21,7 @@ use super::session::blocked::Blocked;
 use super::session::login::Login;
 use super::session::{Origin, Session};
 use crate::net::connection_info::ConnectionInfo;
+use crate::time_slice;
 
 /// The maximum number of commands that run before other connections get a turn.
 const COMMANDS_PER_TURN: usize = 1_024;
@@ -165,7 +166,7 @@ impl<'s> Execution<'s, '_> {
                 next += 1;
             }
             if next < count {
-                tokio::task::yield_now().await;
+                time_slice::end().await;
             }
         }
 

@@ -262,12 +262,12 @@ impl<'s> Socket<'s> {
     /// Sends the deferred replies, and waits until the connection has failed.
     pub(super) async fn failed(&mut self) -> io::Result<()> {
         poll_fn(|context| self.poll_deferred(context)).await?;
-        self.stream.failed().await
+        self.stream.transport().failed().await
     }
 
-    /// See [`Stream::is_read_closed`].
+    /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
     pub(super) fn is_read_closed(&self) -> bool {
-        self.stream.is_read_closed()
+        self.stream.transport().is_read_closed()
     }
 
     /// Sends the deferred replies, and waits until the client has closed its side or the connection has failed.

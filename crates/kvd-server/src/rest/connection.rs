@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -25,10 +24,8 @@ use super::edge;
 use super::service::Service;
 use super::socket::{Handoff, Socket};
 use crate::net::closings::Reason;
-use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
-use crate::net::timeouts::ConnectionTimer;
 use crate::state::State;
 
 /// Some clients, such as Python's, write a request's head and its body separately. hyper takes over after this time.
@@ -36,16 +33,13 @@ const REMAINDER_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
 /// still get responses. Fails on invalid HTTP or an I/O error.
-///
-/// `is_private` is true on the private socket of the server's owner.
 pub(crate) async fn serve(
     service: &Service,
     stream: Stream,
-    info: ConnectionInfo,
-    is_private: bool,
-    timer: Rc<ConnectionTimer>,
-    stopping: watch::Receiver<bool>,
+    client: &HttpClientState,
+    stopping: &watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
+    let HttpClientState { info, timer, .. } = client;
     timer.address.set(info.address);
     // The member that proxies a connection lists it.
     if !info.is_forwarded {
@@ -53,9 +47,8 @@ pub(crate) async fn serve(
         timer.id.set(service.server.inquiries.next_id(member_id));
     }
 
-    let client = service.client_state(info, &timer, is_private);
-    let socket = Socket::new(stream, &timer, &service.spare);
-    let mut stop_signal = pin!(stop_requested(&stopping).fuse());
+    let socket = Socket::new(stream, timer, &service.spare);
+    let mut stop_signal = pin!(stop_requested(stopping).fuse());
 
     // Received bytes of requests that have not been handled yet.
     let mut read = Bytes::new();
@@ -82,7 +75,7 @@ pub(crate) async fn serve(
         }
 
         // The futures below are boxed, because most connections never need them.
-        let remaining = direct::serve(service, &socket, &client, &mut read).await?;
+        let remaining = direct::serve(service, &socket, client, &mut read).await?;
         has_waited = match remaining {
             Remaining::Nothing => false,
             Remaining::End => return Ok(()),
@@ -91,7 +84,7 @@ pub(crate) async fn serve(
                 true
             }
             Remaining::Incomplete | Remaining::Other => {
-                let others = Box::pin(serve_with_hyper(service, &socket, &client, read, stop_signal.as_mut()));
+                let others = Box::pin(serve_with_hyper(service, &socket, client, read, stop_signal.as_mut()));
                 let Some(unserved) = others.await? else { return Ok(()) };
                 read = unserved;
                 false

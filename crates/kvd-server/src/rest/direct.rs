@@ -106,7 +106,7 @@ pub(super) async fn serve(
 
         // Let other connections run.
         let _charge = Turn { input_bytes: input.capacity(), ..turn }.charge(output, 0);
-        tokio::task::yield_now().await;
+        time_slice::end().await;
     };
 
     if !input.is_empty() {

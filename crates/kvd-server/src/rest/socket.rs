@@ -213,7 +213,7 @@ impl Socket {
         if matches!(poll_fn(|context| self.borrow().peek(context)).await, Ok(1..)) {
             // A pipelined request keeps the socket readable, so the end of the stream causes no further wake-up.
             let mut checks = interval(DISCONNECT_CHECK_PERIOD);
-            while !self.borrow().stream.inner().is_read_closed() {
+            while !self.borrow().stream.inner().transport().is_read_closed() {
                 checks.tick().await;
             }
         }
@@ -503,6 +503,7 @@ mod tests {
 
     use super::*;
     use crate::net::timeouts::Timeouts;
+    use crate::net::transport::{self, Transport};
 
     /// Returns both ends of a new connection.
     async fn connection() -> (Socket, std::net::TcpStream) {
@@ -516,7 +517,8 @@ mod tests {
             &Default::default(),
         )
         .begin();
-        (Socket::new(Stream::Tcp(stream), &timer, &Spare::default()), client)
+        let transport = Transport::new(transport::Socket::Tcp(stream), &timer).await;
+        (Socket::new(Stream::Plain(transport), &timer, &Spare::default()), client)
     }
 
     /// Runs endless work until the client is detected as disconnected.

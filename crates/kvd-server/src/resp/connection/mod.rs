@@ -102,7 +102,7 @@ pub(crate) async fn serve(
     stream: Stream,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
-    stopping: watch::Receiver<bool>,
+    stopping: &watch::Receiver<bool>,
 ) -> io::Result<()> {
     let server = &*service.worker.server;
     let mut socket = Socket::new(stream, timer, server);
@@ -131,14 +131,14 @@ async fn serve_requests(
     socket: Socket<'_>,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
-    stopping: watch::Receiver<bool>,
+    stopping: &watch::Receiver<bool>,
     mobility: &Mobility,
 ) -> io::Result<()> {
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let mut connection = Connection {
         socket,
         timer,
-        stopping: &stopping,
+        stopping,
         session: new_session(service, info, timer, waker),
         short_reads_left: 0,
         is_bulk: false,
@@ -150,7 +150,7 @@ async fn serve_requests(
     timer.rests();
 
     let mut parser = Parser::new(&service.worker.server.config.limits);
-    let mut server_stops = pin!(stop_requested(&stopping));
+    let mut server_stops = pin!(stop_requested(stopping));
     let mut end_signal = poll_fn(|context| {
         if info.is_forwarded && mobility.must_move() { Poll::Ready(()) } else { server_stops.as_mut().poll(context) }
     });
@@ -411,7 +411,7 @@ impl<'s> Connection<'s> {
             }
             // Let other connections run.
             self.session.settle();
-            tokio::task::yield_now().await;
+            time_slice::end().await;
         }
         Ok(None)
     }

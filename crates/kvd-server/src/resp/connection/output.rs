@@ -4,6 +4,7 @@ use std::io;
 
 use super::Connection;
 use crate::resp::session::pushes::WRITE_BYTES;
+use crate::time_slice;
 
 /// The events that are allowed while a send waits for the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -116,7 +117,7 @@ impl Connection<'_> {
         }
         if mailbox.has_messages() {
             // Let other connections run.
-            tokio::task::yield_now().await;
+            time_slice::end().await;
         }
         Ok(())
     }

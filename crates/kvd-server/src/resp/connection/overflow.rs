@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::net::timeouts::ConnectionTimer;
 use crate::resp::service::{IoBuffers, READ_BYTES};
 use crate::resp::socket::Socket;
+use crate::time_slice;
 
 /// The number of requests that are parsed at once.
 const REQUESTS_MAX: usize = 64;
@@ -52,7 +53,7 @@ pub(super) async fn refuse_rest(
                 timer.has_moved(socket.read_buf(&mut buffers.input).await?);
             }
         } else if unanswered > 0 {
-            tokio::task::yield_now().await;
+            time_slice::end().await;
         } else if timeout(QUIET_PERIOD, socket.read_buf(&mut buffers.input)).await.unwrap_or(Ok(0))? == 0 {
             break;
         }

@@ -31,6 +31,7 @@ use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
 use super::shared::Shared;
 use crate::contention::{Lanes, Priority};
+use crate::time_slice;
 
 /// How long a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -122,7 +123,7 @@ impl Jobs {
         loop {
             if self.busy.get() >= BRIEF {
                 self.busy.take();
-                tokio::task::yield_now().await;
+                time_slice::end().await;
             }
 
             // A job must leave the queue before it waits for the requests in it.

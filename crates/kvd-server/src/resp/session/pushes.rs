@@ -22,6 +22,7 @@ use crate::pubsub::order::Turn;
 use crate::pubsub::relay::Relay;
 use crate::resp::clients::Listening;
 use crate::resp::monitor::Monitor;
+use crate::time_slice;
 
 /// The amount of push messages copied to the output for one write, in bytes.
 pub(crate) const WRITE_BYTES: usize = 64 << 10;
@@ -280,6 +281,6 @@ async fn publish_turn(
 async fn let_subscribers_run(sender: &mut PushSender<'_>) {
     if std::mem::take(&mut sender.backlog_bytes) > WRITE_BYTES {
         sender.wake();
-        tokio::task::yield_now().await;
+        time_slice::end().await;
     }
 }
