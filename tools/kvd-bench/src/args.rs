@@ -210,6 +210,15 @@ pub(crate) struct LoadOptions {
     /// Protocol to use
     #[arg(long, value_enum, default_value_t = Protocol::Http)]
     pub(crate) protocol: Protocol,
+    /// Use TLS, and trust the certificate authority in this PEM file
+    #[arg(long)]
+    pub(crate) ca: Option<PathBuf>,
+    /// Authenticate each connection with this token; needs the Redis protocol
+    #[arg(long)]
+    pub(crate) token: Option<String>,
+    /// Send the operations in this JSON file instead of gets and sets; needs the Redis protocol
+    #[arg(long, conflicts_with_all = ["fill", "depth", "batch", "set_percent", "keys", "dist", "key_bytes", "value_bytes"])]
+    pub(crate) replay: Option<PathBuf>,
     /// Set all keys before measuring
     #[arg(long)]
     pub(crate) fill: bool,
@@ -253,6 +262,9 @@ pub(crate) struct LoadOptions {
     /// input, prints one line with the results since the previous one
     #[arg(long, conflicts_with_all = ["seconds", "requests"])]
     pub(crate) interactive: bool,
+    /// Run a phase for each input line, such as `{"requests": 500, "rate": 100}`, and print one line with its results
+    #[arg(long, conflicts_with_all = ["seconds", "requests", "rate", "interactive"])]
+    pub(crate) phases: bool,
     /// Process ID of the server, to report its CPU time and memory
     #[arg(long)]
     pub(crate) pid: Option<u32>,

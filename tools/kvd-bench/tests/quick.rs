@@ -142,10 +142,13 @@ fn load_ends_after_a_number_of_requests_or_at_each_input_line() {
 
     let counted = stdout(bench().args(load).args(["--requests", "3"]));
     let periods = stdout(bench().args(load).args(["--rate", "1000", "--interactive"]).write_stdin("\n\n"));
+    let phases = "{\"requests\": 10}\n{\"requests\": 2, \"rate\": 1000}\n";
+    let phases = stdout(bench().args(load).arg("--phases").write_stdin(phases));
     floor.kill().unwrap();
     floor.wait().unwrap();
 
     assert_eq!(requests(&counted), 3);
+    assert_eq!(phases.lines().map(requests).collect::<Vec<_>>(), [10, 2]);
     // Each of the two lines ends a period, and so does the end of the input.
     let periods: Vec<u64> = periods.strip_prefix("ready\n").unwrap().lines().map(requests).collect();
     assert!(periods.len() == 3 && !periods.contains(&0), "{periods:?}");

@@ -69,7 +69,7 @@ impl ExpectedResponse {
 }
 
 #[cold]
-fn unexpected_response(bytes: &[u8]) -> anyhow::Result<Option<usize>> {
+pub(super) fn unexpected_response(bytes: &[u8]) -> anyhow::Result<Option<usize>> {
     bail!("unexpected response: {:?}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)]))
 }
 

@@ -1,5 +1,7 @@
 //! Tests request encoding and response counting in the load generator.
 
+use std::io::{Read, Write};
+
 use super::*;
 
 fn format(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes: usize) -> RequestFormat {
@@ -66,7 +68,8 @@ const RESPONSES: [(Protocol, Option<usize>, &str); 5] = [
 
 fn connection() -> Connection {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    Clients::connect(listener.local_addr().unwrap(), 1).unwrap().connections.remove(0)
+    let endpoint = Endpoint::new(listener.local_addr().unwrap(), None, None).unwrap();
+    Clients::connect(&endpoint, 1).unwrap().connections.remove(0)
 }
 
 /// Feeds `bytes` in chunks of `piece` bytes to a connection that expects two get responses. Returns the number
@@ -117,6 +120,56 @@ fn unexpected_responses_are_errors() {
     ] {
         assert!(count_responses(protocol, None, response.as_bytes(), response.len()).is_err(), "{response}");
     }
+}
+
+/// A lookup with its store, and an operation with two replies.
+const REPLAY: &[u8] = br#"{"sequence": [0, 2], "operations": [
+    {"requests": "get", "replies": 1, "on_miss": 1}, {"requests": "set", "replies": 1}, {"requests": "two", "replies": 2}
+]}"#;
+
+fn replayed_length(pipeline: usize, bytes: &[u8]) -> anyhow::Result<Option<usize>> {
+    let response = Replay::parse(REPLAY)?.response(Position { pipeline, begin: 0 }, 0, bytes, false)?;
+    Ok(response.map(|response| response.length))
+}
+
+#[test]
+fn replayed_operations_end_with_their_last_reply() {
+    for (pipeline, replies) in [(0, "$-1\r\n"), (0, "$2\r\n-\n\r\n"), (2, "+OK\r\n*3\r\n:-1\r\n*0\r\n$0\r\n\r\n")] {
+        let bytes = replies.as_bytes();
+        for end in 0..bytes.len() {
+            assert_eq!(replayed_length(pipeline, &bytes[..end]).unwrap(), None, "{replies:?}, {end}");
+        }
+        assert_eq!(replayed_length(pipeline, bytes).unwrap(), Some(bytes.len()), "{replies:?}");
+    }
+}
+
+#[test]
+fn replayed_operations_fail_on_errors_and_nulls() {
+    for (pipeline, replies) in [(0, "-ERR\r\n"), (1, "$-1\r\n"), (2, "+OK\r\n*-1\r\n"), (2, "+OK\r\n*1\r\n-ERR\r\n")] {
+        assert!(replayed_length(pipeline, replies.as_bytes()).is_err(), "{replies:?}");
+    }
+}
+
+#[test]
+fn only_a_miss_is_followed_by_its_store() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = Endpoint::new(listener.local_addr().unwrap(), None, None).unwrap();
+    let server = std::thread::spawn(move || {
+        let (mut socket, _) = listener.accept().unwrap();
+        let exchanges = [("get", "$-1\r\n"), ("set", "+OK\r\n"), ("two", ":1\r\n:2\r\n"), ("get", "$1\r\nv\r\n")];
+        for (expected, replies) in exchanges {
+            let mut request = [0; 3];
+            socket.read_exact(&mut request).unwrap();
+            assert_eq!(request, expected.as_bytes());
+            socket.write_all(replies.as_bytes()).unwrap();
+        }
+    });
+
+    let mut replay = Replay::parse(REPLAY).unwrap();
+    let measured = Clients::connect(&endpoint, 1).unwrap().run(&mut replay, None, |_, sent| sent >= 3).unwrap();
+
+    server.join().unwrap();
+    assert_eq!(measured.requests, 3);
 }
 
 #[test]

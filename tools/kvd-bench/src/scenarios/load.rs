@@ -1,5 +1,6 @@
 //! `kvd-bench load` sends a workload to a running server and prints the results as JSON.
 
+use std::num::NonZeroU32;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 use std::{io, thread};
@@ -7,15 +8,20 @@ use std::{io, thread};
 use anyhow::{Context, ensure};
 use procfs::WithCurrentSystemInfo;
 use procfs::process::Process;
+use serde::Deserialize;
 
 use crate::args::LoadOptions;
 use crate::keys;
-use crate::load::{Clients, RequestFormat, Traffic};
+use crate::load::{Clients, Endpoint, Protocol, Replay, RequestFormat, Traffic, Workload};
 use crate::measure::{pin, thread_cpu_seconds};
 use crate::results::{ServerUsage, Turn};
 
 pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
     ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
+    let needs_resp = options.token.is_some() || options.replay.is_some();
+    ensure!(!needs_resp || options.protocol == Protocol::Resp, "--token and --replay need --protocol resp");
+
+    let endpoint = Endpoint::new(options.address, options.ca.as_deref(), options.token.clone())?;
     let format = RequestFormat {
         protocol: options.protocol,
         set_percent: options.set_percent,
@@ -25,20 +31,29 @@ pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
         value_bytes: options.value_bytes,
     };
     if options.fill {
-        Clients::fill(options.address, &format, options.keys as u32)?;
+        Clients::fill(&endpoint, &format, options.keys as u32)?;
     }
 
-    let sequence = keys::sequence(options.dist, options.keys);
-    let traffic = Traffic::new(&format, options.keys as u32, &sequence)?;
-    let _idle = Clients::connect(options.address, options.idle)?;
-    let clients = Clients::connect(options.address, options.connections)?;
-    let mut generator = Generator { clients, traffic, rate: options.rate, pid: options.pid };
+    let sequence;
+    let workload: Box<dyn Workload> = if let Some(path) = &options.replay {
+        Box::new(Replay::read(path)?)
+    } else {
+        sequence = keys::sequence(options.dist, options.keys);
+        Box::new(Traffic::new(&format, options.keys as u32, &sequence)?)
+    };
+
+    let _idle = Clients::connect(&endpoint, options.idle)?;
+    let clients = Clients::connect(&endpoint, options.connections)?;
+    let mut generator = Generator { clients, workload, rate: options.rate, pid: options.pid };
     if let Some(core) = options.core {
         pin(core)?;
     }
 
     if options.interactive {
         return generator.measure_periods();
+    }
+    if options.phases {
+        return generator.measure_phases();
     }
     let turn = if let Some(requests) = options.requests {
         generator.measure(|_, sent| sent >= requests as u64)?
@@ -49,9 +64,17 @@ pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// An input line of `--phases`.
+#[derive(Deserialize)]
+struct Phase {
+    requests: u64,
+    /// Requests per second, or `None` for a closed loop.
+    rate: Option<NonZeroU32>,
+}
+
 struct Generator<'a> {
     clients: Clients,
-    traffic: Traffic<'a>,
+    workload: Box<dyn Workload + 'a>,
     rate: Option<f64>,
     /// The server's process ID, if its resource usage is measured.
     pid: Option<u32>,
@@ -60,7 +83,7 @@ struct Generator<'a> {
 impl Generator<'_> {
     /// Warms up for a quarter of `length`, then measures for `length`.
     fn measure_after_warm_up(&mut self, length: Duration) -> anyhow::Result<Turn> {
-        self.clients.run(&mut self.traffic, self.rate, |elapsed, _| elapsed >= length / 4)?;
+        self.clients.run(self.workload.as_mut(), self.rate, |elapsed, _| elapsed >= length / 4)?;
         self.measure(|elapsed, _| elapsed >= length)
     }
 
@@ -88,11 +111,24 @@ impl Generator<'_> {
         }
     }
 
+    /// Measures a phase for each line on standard input. The connections stay open and idle between the phases.
+    fn measure_phases(&mut self) -> anyhow::Result<()> {
+        for line in io::stdin().lines() {
+            let line = line?;
+            let phase: Phase = serde_json::from_str(&line).with_context(|| format!("invalid phase `{line}`"))?;
+            self.rate = phase.rate.map(|rate| f64::from(rate.get()));
+
+            let turn = self.measure(|_, sent| sent >= phase.requests)?;
+            anstream::println!("{}", serde_json::to_string(&turn)?);
+        }
+        Ok(())
+    }
+
     /// Measures until `is_over(elapsed, requests_sent)` returns true.
     fn measure(&mut self, is_over: impl FnMut(Duration, u64) -> bool) -> anyhow::Result<Turn> {
         let server_cpu_before = self.pid.map(cpu_time).transpose()?;
         let client_cpu_before = thread_cpu_seconds();
-        let measured = self.clients.run(&mut self.traffic, self.rate, is_over)?;
+        let measured = self.clients.run(self.workload.as_mut(), self.rate, is_over)?;
         let client_cpu = thread_cpu_seconds() - client_cpu_before;
         let seconds = measured.seconds;
         let requests = measured.requests;
