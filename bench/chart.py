@@ -116,9 +116,12 @@ def commands_group() -> Group:
         Bar(f"Geometric mean of {len(writes)} write cases", report.mean_cpu_ratio(writes)),
     ]
     for name, row in report.from_json(results["mixes"]).items():
-        bars.append(Bar(f"Application mix: {name}", row.ratio("cpu_us")))
+        # The other rows have a fixed rate, or a worker on each core.
+        if name in report.MIX_MAX:
+            bars.append(Bar(f"Application mix: {name}", row.ratio("cpu_us")))
 
-    return Group("All data commands, except copies of large values", "make bench-commands", results["processor"], bars)
+    processors = sorted({*results["processor"], *results.get("mixes_setup", results)["processor"]})
+    return Group("All data commands, except copies of large values", "make bench-commands", processors, bars)
 
 
 def position(ratio: float) -> float:

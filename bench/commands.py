@@ -2,12 +2,13 @@
 
 The servers run as in `make bench-redis`, and docs/benchmarks.md describes the method. The cases are in workloads/catalog.py.
 A data command without a case fails the run, and so does an error reply. A missed target is only reported.
+With `--only mixes`, an existing --output file keeps its results for the commands.
 """
 
 import argparse
 import collections
-import dataclasses
 import gc
+import json
 import os
 import random
 import sys
@@ -21,6 +22,7 @@ from workloads.case import Case
 from workloads.case_runner import Budget, Runner
 from workloads.datasets import Dataset, Shape
 from workloads.mixes import MIXES
+from workloads.phases import BUSY, WARM_UP, Phase, measure_round
 from workloads.report import Row
 from workloads.subject import Sample, Subject
 
@@ -29,6 +31,11 @@ from harness.commands import TARGET_DIR
 from harness.process import Lab, temporary_lab
 
 MIX_NAMES = [*MIXES, "bullmq"]
+
+# The phases at a fixed rate, each of which lasts a second.
+PACED_OPERATIONS = [Phase(rate, rate) for rate in (1_000, 5_000, 20_000)]
+PACED_JOBS = Phase(250, rate=250)
+BUSY_JOBS = Phase(1_500)
 
 
 def selectors(dataset: Dataset, case: Case) -> set[str]:
@@ -68,7 +75,7 @@ def check(kvd: Program, options: argparse.Namespace) -> None:
         with new_lab(options) as lab:
             subject = Subject(lab, kvd, takes_snapshots=True)
             with subject.running(name):
-                mix_runner.run_mix(subject, build(random.Random(0), 0.1, 300))
+                mix_runner.check(subject, build(random.Random(0), 0.1, 300))
     print("Every data command has a benchmark case, and all cases work.")
 
 
@@ -94,24 +101,39 @@ def measure_cases(programs: list[Program], options: argparse.Namespace) -> dict[
     return rows
 
 
-def measure_mix(name: str, programs: list[Program], options: argparse.Namespace) -> Row:
-    print(f"measuring {name}", file=sys.stderr)
-    count = mix_runner.operation_count(options.mix_seconds)
-    mix = MIXES[name](random.Random(0), 1, count) if name in MIXES else None
-    row = Row()
+def measure_mix(name: str, programs: list[Program], options: argparse.Namespace) -> dict[str, Row]:
+    """Returns the rows of a mix: busy on one core, at each fixed rate, and busy on all cores."""
+    warm_up = WARM_UP.scaled(min(options.mix_seconds, 1))
+    busy = BUSY.scaled(options.mix_seconds)
+    phases = [busy, *(phase.scaled(options.mix_seconds) for phase in PACED_OPERATIONS)]
+    titles = [report.mix_title(name, phase.rate) for phase in phases]
+    rows: dict[str, Row] = collections.defaultdict(Row)
 
-    for order in driver.rotations(options.rounds, programs):
-        samples = {}
+    with mix_runner.new_replay(name, [warm_up, *phases]) as replay:
+        for order in driver.rotations(options.rounds, programs):
+            sides = {program.name: replay.side(program, options) for program in order}
+            for title, samples in zip(titles, measure_round(sides, warm_up, phases), strict=True):
+                rows[title].rounds.append(samples)
+
+    # The client shares the cores with the server.
+    with mix_runner.new_replay(name, [warm_up, busy]) as replay, driver.pinned(CORES):
+        for order in driver.rotations(options.rounds, programs):
+            sides = {program.name: replay.side(program, options, CORES) for program in order}
+            rows[f"{name}, all cores"].rounds += measure_round(sides, warm_up, [busy])
+    return rows
+
+
+def measure_bullmq(programs: list[Program], options: argparse.Namespace) -> dict[str, Row]:
+    """Measures one server after the other, because a worker reconnects if its server is suspended for long."""
+    phases = [phase.scaled(options.mix_seconds) for phase in (BUSY_JOBS, PACED_JOBS)]
+    rows = {report.mix_title("bullmq", phase.rate): Row([{} for _ in range(options.rounds)]) for phase in phases}
+
+    for number, order in enumerate(driver.rotations(options.rounds, programs)):
         for program in order:
-            with new_lab(options) as lab:
-                subject = Subject(lab, program, takes_snapshots=True)
-                with subject.running(name):
-                    if mix:
-                        samples[program.name] = mix_runner.run_mix(subject, mix)
-                    else:
-                        samples[program.name] = mix_runner.run_bullmq(subject, options.mix_seconds)
-        row.rounds.append(samples)
-    return row
+            results = measure_round({program.name: mix_runner.bullmq_side(program, options)}, mix_runner.BULLMQ_WARM_UP, phases)
+            for row, samples in zip(rows.values(), results, strict=True):
+                row.rounds[number] |= samples
+    return rows
 
 
 def compare(programs: list[Program], options: argparse.Namespace) -> None:
@@ -122,24 +144,26 @@ def compare(programs: list[Program], options: argparse.Namespace) -> None:
     if cases:
         report.print_cases(cases, list(versions))
 
-    names = [name for name in MIX_NAMES if name in options.only or "mixes" in options.only]
-    mixes = {name: measure_mix(name, programs, options) for name in names}
+    mixes: dict[str, Row] = {}
+    for name in MIX_NAMES:
+        if name in options.only or "mixes" in options.only:
+            print(f"measuring {name}", file=sys.stderr)
+            mixes |= measure_mix(name, programs, options) if name in MIXES else measure_bullmq(programs, options)
     if mixes:
         report.print_mixes(mixes, list(versions))
 
     results = {"versions": versions, "commands": json_rows(cases), "mixes": json_rows(mixes)}
+    if options.only == ["mixes"] and options.output and options.output.exists():
+        setup = {"processor": driver.processor(), "versions": versions}
+        results = json.loads(options.output.read_text()) | {"mixes": results["mixes"], "mixes_setup": setup}
     driver.write_json(options.output, results, indent=None)
 
 
 def json_rows(rows: dict[str, Row]) -> dict[str, list[object]]:
     def json_round(samples: dict[str, Sample]) -> object:
-        return {server: json_sample(sample) for server, sample in samples.items()}
+        return {server: report.json_sample(sample) for server, sample in samples.items()}
 
     return {title: list(map(json_round, row.rounds)) for title, row in rows.items()}
-
-
-def json_sample(sample: Sample) -> dict[str, float]:
-    return {name: round(value, 3) for name, value in dataclasses.asdict(sample).items() if value is not None}
 
 
 def parse_options() -> argparse.Namespace:
@@ -148,11 +172,12 @@ def parse_options() -> argparse.Namespace:
     choices = f"names of commands separated by spaces, or some of: {', '.join(groups)}"
 
     parser = driver.new_parser(__doc__, rounds=3, has_peers=True, has_output=True)
+    driver.add_kvd_bench_option(parser)
     add = parser.add_argument
     add("--only", nargs="+", type=str.lower, default=["commands", "mixes"], help=f"Select {choices}")
     add("--work", type=Path, default=TARGET_DIR / "bench-commands", help="Set a directory on a disk for the servers' data")
     add("--cpu-ms", type=float, default=40, help="Set the server CPU time after which a case ends (default: 40)")
-    add("--mix-seconds", type=float, default=1, help="Set the time at a fixed rate, which also scales the cost phase")
+    add("--mix-seconds", type=float, default=1, help="Set the time at each fixed rate; it also scales the busy phases")
     add("--kvd-only", action="store_true", help="Run without the peers, to profile kvd or to train a build")
     add("--check", action="store_true", help="Only check that every data command has a case that works on kvd")
     options = parser.parse_args()
@@ -179,7 +204,7 @@ def main() -> None:
     os.sched_setaffinity(0, CORES[1:] or CORES)
     # The blocked clients exceed the usual soft limit of 1,024 open files.
     driver.raise_file_limit()
-    # A pause of the garbage collector would count as the server's latency.
+    # A pause of the garbage collector would leave the server idle in the middle of a case.
     gc.disable()
     compare(programs, options)
 

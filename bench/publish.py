@@ -43,12 +43,17 @@ def peers_table(results: dict[str, Any]) -> str:
     return driver.table(["Work", *programs(results), "kvd / better peer"], lines)
 
 
+def setup_line(results: dict[str, Any]) -> str:
+    return f"Setup: {'; '.join([*programs(results), *results['processor']])}.\n"
+
+
 def commands_page(results: dict[str, Any]) -> str:
-    servers = list(results["versions"])
-    setup = "; ".join([*programs(results), *results["processor"]])
-    cases = report.case_tables(report.from_json(results["commands"]), servers)
-    mixes = report.mixes_table(report.from_json(results["mixes"]), servers)
-    return "\n".join([COMMANDS_HEAD, f"Setup: {setup}.\n", *cases, "## Application mixes\n", mixes])
+    cases = report.case_tables(report.from_json(results["commands"]), list(results["versions"]))
+
+    # The mixes have their own setup if they have been measured again without the commands.
+    mixes_setup = results.get("mixes_setup", results)
+    mixes = report.mixes_table(report.from_json(results["mixes"]), list(mixes_setup["versions"]))
+    return "\n".join([COMMANDS_HEAD, setup_line(results), *cases, "## Application mixes\n", setup_line(mixes_setup), mixes])
 
 
 def main() -> None:

@@ -2,7 +2,7 @@
 
 .PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-scaling bench-listing bench-aims \
 	bench-instructions bench-tls bench-eviction bench-backups bench-mirror bench-redis-mirror bench-failover bench-cluster \
-	bench-partitions bench-isolation bench-chart
+	bench-partitions bench-isolation bench-chart kvd-bench
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -19,6 +19,7 @@ bench-list:
 	@echo
 	@echo 'Timings need a quiet machine. These variables apply where a benchmark has such a choice:'
 	@echo '  BIN_DIR=DIR      Measure the kvd and kvcli in DIR, instead of building them'
+	@echo '  KVD_BENCH=FILE   Use this load generator, instead of building it'
 	@echo '  PEERS=DIR        Add the builds in DIR/*/bin; the newest Valkey and Redis are used'
 	@echo '  ONLY=A,B         Select parts'
 	@echo '  ROUNDS=N         Set the number of rounds'
@@ -29,6 +30,11 @@ bench_parts = $(subst $(bench_comma), ,$(ONLY))
 bench_peers = $(addprefix --peers=,$(PEERS))
 bench_rounds = $(addprefix --rounds=,$(ROUNDS))
 bench_only = $(if $(ONLY),--only $(bench_parts))
+bench_generator = $(addprefix --kvd-bench=,$(KVD_BENCH))
+
+# Builds the load generator, unless KVD_BENCH names one.
+kvd-bench:
+	$(if $(KVD_BENCH),,$(CARGO) build --release --locked -p kvd-bench)
 
 # $(call benchmark,SCRIPT) is the command that runs bench/SCRIPT.py.
 benchmark = $(PYTHON) bench/$1.py --bin-dir $(RELEASE_BIN) $(ARGS)
@@ -41,22 +47,23 @@ bench-redis: $(RELEASE_BUILD) #: Measure the README's comparison with Valkey and
 bench-quick: $(RELEASE_BUILD) #: Compare only pipelined GET and SET with Valkey and Redis; takes a minute
 	$(call benchmark,peers) $(bench_peers) --rounds=$(or $(ROUNDS),3) --only get-16 set-16
 
-bench-commands: has-test-packages $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 3 minutes for each of ROUNDS=3
-	$(call benchmark,commands) $(bench_peers) $(bench_rounds) $(bench_only) $(call bench_output,commands.json)
+# ONLY=mixes replaces the published results of the mixes, and keeps those of the commands.
+bench_commands_output = $(if $(filter-out mixes,$(ONLY))$(ROUNDS)$(ARGS),,--output docs/bench/commands.json)
+
+bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 6 minutes for each of ROUNDS=3
+	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) $(bench_commands_output)
 
 bench-collections: $(RELEASE_BUILD) #: Compare collections and large strings with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
 
-bench-scaling: has-memcached $(RELEASE_BUILD) #: Compare 1, 2, 4 .. N workers with Valkey, Redis and memcached; takes 5 minutes
-	$(CARGO) build --release --locked -p kvd-bench
-	$(call benchmark,scaling) $(bench_peers) $(bench_rounds) $(bench_only)
+bench-scaling: has-memcached kvd-bench $(RELEASE_BUILD) #: Compare 1, 2, 4 .. N workers with Valkey, Redis and memcached; takes 5 minutes
+	$(call benchmark,scaling) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only)
 
 bench-listing: $(RELEASE_BUILD) #: Measure listings among 1 and 10 million keys; takes 5 minutes and 8 GiB
 	$(call benchmark,listing) $(bench_peers) $(bench_rounds)
 
-bench-aims: $(RELEASE_BUILD) #: Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 13 minutes
-	$(CARGO) build --release --locked -p kvd-bench
-	$(call benchmark,aims) $(bench_peers) $(bench_rounds) $(bench_only)
+bench-aims: kvd-bench $(RELEASE_BUILD) #: Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 13 minutes
+	$(call benchmark,aims) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only)
 
 bench-instructions: has-valgrind $(RELEASE_BUILD) #: Count the instructions per request, or with a token (ARGS=--tokens); takes several minutes
 	$(call benchmark,instructions) $(bench_only)

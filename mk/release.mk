@@ -18,11 +18,11 @@ PROFDATA ?= $(PGO)/kvd.profdata
 LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata)),$(call program,llvm-profdata))
 
 # Records the profile with an instrumented kvd.
-profile:
+profile: kvd-bench
 	$(LLVM_PROFDATA) --version >/dev/null
 	bash dist/build.sh $(TRIPLE) static kvd -Cprofile-generate=$(PGO)/counts
 	rm -rf $(PGO)
-	$(PYTHON) bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
+	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
 	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
 	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
 

@@ -18,7 +18,10 @@ MIX_MAX = {"cache": 1.0, "sessions": 1.0, "bullmq": 1.0, "leaderboard": 1.2, "li
 DISK_FACTOR_MAX = 3
 DISK_ALLOWANCE_BYTES = 100
 
-MIX_METRICS = {"cpu_us": "CPU, us", "p99_us": "p99, us", "p999_us": "p99.9, us", "disk_bytes": "Disk, B"}
+RATE_SUFFIX = " a second"
+# The published metrics of a mix with all connections busy, and at a fixed rate.
+BUSY_METRICS = {"cpu_us": "CPU, us", "disk_bytes": "Disk, B"}
+PACED_METRICS = {"cpu_us": "CPU, us", "p50_us": "p50, us", "p99_us": "p99, us", "p999_us": "p99.9, us"}
 
 
 @dataclass
@@ -50,6 +53,14 @@ class Row:
         """Returns kvd's disk bytes divided by the most that the target allows."""
         allowed = DISK_FACTOR_MAX * statistics.median(self.better_peer("disk_bytes")) + DISK_ALLOWANCE_BYTES
         return statistics.median(self.values("kvd", "disk_bytes")) / allowed
+
+
+def json_sample(sample: Sample) -> dict[str, float]:
+    return {name: round(value, 3) for name, value in vars(sample).items() if value is not None}
+
+
+def mix_title(mix: str, rate: int | None) -> str:
+    return f"{mix}, {rate:,}{RATE_SUFFIX}" if rate else mix
 
 
 def from_json(stored: dict[str, list[dict[str, dict[str, float]]]]) -> dict[str, Row]:
@@ -160,8 +171,9 @@ def case_targets(rows: list[Row]) -> list[tuple[str, float, float]]:
 
 def mixes_table(rows: dict[str, Row], servers: list[str]) -> str:
     lines = []
-    for name, row in worst_first(rows):
-        for metric, label in MIX_METRICS.items():
+    for name, row in rows.items():
+        metrics = PACED_METRICS if name.endswith(RATE_SUFFIX) else BUSY_METRICS
+        for metric, label in metrics.items():
             medians = [median_cell(row.values(server, metric)) for server in servers]
             lines.append([f"{name}: {label}", row.ratio(metric), *medians])
     return driver.table(["Mix", "kvd / better peer", *servers], lines)
@@ -169,11 +181,12 @@ def mixes_table(rows: dict[str, Row], servers: list[str]) -> str:
 
 def print_mixes(rows: dict[str, Row], servers: list[str]) -> None:
     targets = []
-    for name, row in worst_first(rows):
+    for title, row in rows.items():
         if row.has_peers():
-            limit = MIX_MAX[name]
-            targets.append((f"{name}: CPU", row.ratio("cpu_us").median, limit))
-            targets.append((f"{name}: p99", row.ratio("p99_us").median, limit))
+            limit = MIX_MAX[title.partition(",")[0]]
+            targets.append((f"{title}: CPU", row.ratio("cpu_us").median, limit))
+            if title.endswith(RATE_SUFFIX):
+                targets.append((f"{title}: p99", row.ratio("p99_us").median, limit))
 
     print(mixes_table(rows, servers), flush=True)
     if targets:

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import re
+import secrets
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
@@ -32,7 +33,10 @@ SERIAL = itertools.count(1)
 
 
 class Store(Server):
-    """A running server with an empty data directory. Valkey and Redis sync an append-only file as often as kvd its journal."""
+    """A running server with an empty data directory. Valkey and Redis sync an append-only file as often as kvd its journal.
+
+    With `is_secure`, kvd requires a token, and also serves the Redis protocol with TLS on `tls_port`.
+    """
 
     def __init__(
         self,
@@ -44,11 +48,13 @@ class Store(Server):
         threads: int = 0,
         syncs_always: bool = False,
         takes_snapshots: bool = True,
+        is_secure: bool = False,
     ) -> None:
         self.program = build
         self.seeds = itertools.count(1)
         is_kvd = build.name == "kvd"
-        super().__init__(lab, f"{build.name}-{next(SERIAL)}", peer=None if is_kvd else build.path, cpus=cores)
+        token = secrets.token_hex() if is_secure else ""
+        super().__init__(lab, f"{build.name}-{next(SERIAL)}", peer=None if is_kvd else build.path, token=token, cpus=cores)
 
         if not is_kvd:
             self.configure({"appendonly": "yes", "appendfsync": "everysec"})
@@ -58,9 +64,19 @@ class Store(Server):
             self.configure({"server.workers" if is_kvd else "io-threads": threads})
         if not takes_snapshots:
             self.configure(KVD_WITHOUT_SNAPSHOTS if is_kvd else PEER_WITHOUT_SNAPSHOTS)
+        if is_secure:
+            self._listen_with_tls()
         self.configure(settings or {})
 
         self.start_and_wait(START_INTERVAL_S)
+
+    def _listen_with_tls(self) -> None:
+        self.tls_port = self.lab.reserve_port()
+        self.certificates = self.lab.directory / f"{self.name}-tls"
+        output(self.lab.kvd, "cert", "new", self.certificates, "--host", self.host.address)
+
+        self.configure({"resp.listen": [self.resp_address, f"tls:{self.host.address}:{self.tls_port}"]})
+        self.configure({"tls.cert": str(self.certificates / "server.pem"), "tls.key": str(self.certificates / "server.key")})
 
     def alone(self, servers: Iterable[Server]) -> contextlib.AbstractContextManager[None]:
         """Suspends the other servers."""
@@ -128,6 +144,8 @@ def valkey_benchmark(server: Server, *arguments: object) -> str:
 def pipe(server: Server, chunks: Iterable[bytes]) -> None:
     """Sends encoded commands through valkey-cli, and fails if any reply is an error."""
     command = [str(program("valkey-cli")), "-p", str(server.resp_port), "--pipe"]
+    if server.token:
+        command += ["--no-auth-warning", "-a", server.token]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as client:
         assert client.stdin is not None
         client.stdin.writelines(chunks)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from driver import Program
+from driver import CORES, Program
 
 from harness import usage
 from harness.checks import Failure, wait_until
@@ -33,19 +33,31 @@ class Sample:
 
     cpu_us: float
     disk_bytes: float
+    p50_us: float | None = None
     p99_us: float | None = None
     p999_us: float | None = None
+    # The server's CPU time as a share of the elapsed time. It shows whether the client has kept the server busy.
+    cpu_percent: float | None = None
 
 
 class Subject(Store):
-    def __init__(self, lab: Lab, program: Program, *, takes_snapshots: bool) -> None:
-        super().__init__(lab, program, takes_snapshots=takes_snapshots)
+    def __init__(
+        self,
+        lab: Lab,
+        program: Program,
+        *,
+        takes_snapshots: bool,
+        cores: Sequence[int] = CORES[:1],
+        connections: int = CONNECTIONS,
+        is_secure: bool = False,
+    ) -> None:
+        super().__init__(lab, program, cores=cores, takes_snapshots=takes_snapshots, is_secure=is_secure)
         if not self.peer:
             # An instrumented build writes its profile only if it stops gracefully.
             lab.cleanup.callback(self.stop)
 
         self.control = self.add_client(lab.cleanup)
-        self.connections = [self.add_client(lab.cleanup) for _ in range(CONNECTIONS)]
+        self.connections = [self.add_client(lab.cleanup) for _ in range(connections)]
         self.warm_up()
 
     def add_client(self, stack: contextlib.ExitStack) -> Connection:

@@ -1,6 +1,6 @@
 // The BullMQ mix of bench/commands.py: a producer and a worker. The last argument is the server's port. Each input line
-// requests a run as {"count": jobs, "rate": jobs per second or null}. Each output line has the latencies of a run in
-// microseconds.
+// requests a phase as {"requests": jobs, "rate": jobs per second or null}. Each output line has the results of a phase, with
+// the field names of `kvd-bench load`.
 import { error as logError, log } from "node:console";
 import { performance } from "node:perf_hooks";
 import { argv, exit, stdin } from "node:process";
@@ -62,14 +62,32 @@ async function addAtRate(count, rate) {
   }
 }
 
+/**
+ * @param {number[]} sorted
+ * @param {number} share
+ */
+function quantile(sorted, share) {
+  return sorted[Math.ceil(share * sorted.length) - 1];
+}
+
 queue.on("error", fail);
 worker.on("error", fail);
 worker.on("failed", (_job, error) => fail(error));
 
 for await (const line of createInterface({ input: stdin })) {
-  const { count, rate } = JSON.parse(line);
-  const latencies = collectLatencies(count);
-  await (rate === null ? addConsecutively(count) : addAtRate(count, rate));
-  log(JSON.stringify(await latencies));
+  const { requests, rate } = JSON.parse(line);
+  const startedMs = performance.now();
+  const completed = collectLatencies(requests);
+  await (rate === null ? addConsecutively(requests) : addAtRate(requests, rate));
+  const latenciesUs = await completed;
+  const seconds = (performance.now() - startedMs) / 1000;
+
+  latenciesUs.sort((left, right) => left - right);
+  const percentiles = {
+    p50_us: quantile(latenciesUs, 0.5),
+    p99_us: quantile(latenciesUs, 0.99),
+    p99_9_us: quantile(latenciesUs, 0.999),
+  };
+  log(JSON.stringify({ requests: latenciesUs.length, seconds, ...percentiles }));
 }
 await Promise.all([worker.close(), queue.close()]);
