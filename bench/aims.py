@@ -180,6 +180,20 @@ def read_line(process: "subprocess.Popen[str]") -> str:
     raise Failure(f"{process.args!r} exited with status {process.wait()}")
 
 
+def start_http_server(lab: Lab, build: Program, keys: int, *arguments: str) -> tuple[Process, int]:
+    """Starts an HTTP server that supports only GET, and generates its keys itself. Returns the server and its port."""
+    process = Process(lab, "baseline", [build.path, *arguments, f"--keys={keys}", "--value-bytes=64"], cpus=SERVER_CORES)
+    process.start()
+
+    def has_printed_address() -> bool:
+        process.expect_running()
+        return process.log.read_text().endswith("\n")
+
+    wait_until(f"the address of {build.name}", has_printed_address)
+    address = json.loads(process.log.read_text())["listen"][0]
+    return process, int(address.rpartition(":")[2])
+
+
 @dataclass
 class Run:
     """The state of one running benchmark. Closing `stack` stops the servers that last for all of its rounds."""
@@ -223,18 +237,8 @@ class Run:
                 yield side, self.start(stack, side, cores)
 
     def start_baseline(self, name: str, *arguments: str, keys: int | None = None) -> Endpoint:
-        """Starts an HTTP server that supports only GET, and generates its keys itself."""
-        command = [str(self.programs[name].path), *arguments, f"--keys={keys or self.options.keys}", "--value-bytes=64"]
-        process = Process(self.new_lab(self.stack), "baseline", command, cpus=SERVER_CORES)
-        process.start()
-
-        def has_printed_address() -> bool:
-            process.expect_running()
-            return process.log.read_text().endswith("\n")
-
-        wait_until(f"the address of {name}", has_printed_address)
-        address = json.loads(process.log.read_text())["listen"][0]
-        return Endpoint(Side(name, name, "http"), int(address.rpartition(":")[2]), process.pid)
+        process, port = start_http_server(self.new_lab(self.stack), self.programs[name], keys or self.options.keys, *arguments)
+        return Endpoint(Side(name, name, "http"), port, process.pid)
 
     def load_command(self, endpoint: Endpoint, **options: object) -> list[str]:
         options = {"protocol": endpoint.side.protocol, **options}

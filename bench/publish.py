@@ -6,6 +6,7 @@ from typing import Any
 
 import driver
 import peers
+import unpipelined
 from workloads import report
 
 from harness.checks import expect
@@ -63,6 +64,8 @@ def main() -> None:
     page = (DOCS / "benchmarks.md").read_text()
     page = replace_table(page, peers_table(redis))
     page = replace_table(page, report.summary_table(report.from_json(commands["commands"])))
+    if (raw_data := DOCS / "bench/unpipelined.json").exists():
+        page = replace_table(page, unpipelined.table(json.loads(raw_data.read_text())))
 
     (DOCS / "benchmarks.md").write_text(page)
     (DOCS / "bench/commands.md").write_text(commands_page(commands))

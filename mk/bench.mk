@@ -2,7 +2,7 @@
 
 .PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-scaling bench-listing bench-aims \
 	bench-instructions bench-tls bench-eviction bench-backups bench-mirror bench-redis-mirror bench-failover bench-cluster \
-	bench-partitions bench-isolation bench-chart kvd-bench
+	bench-partitions bench-isolation bench-unpipelined bench-chart kvd-bench
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -20,6 +20,7 @@ bench-list:
 	@echo 'Timings need a quiet machine. These variables apply where a benchmark has such a choice:'
 	@echo '  BIN_DIR=DIR      Measure the kvd and kvcli in DIR, instead of building them'
 	@echo '  KVD_BENCH=FILE   Use this load generator, instead of building it'
+	@echo '  BASELINE=DIR     Compare with the earlier kvd in DIR'
 	@echo '  PEERS=DIR        Add the builds in DIR/*/bin; the newest Valkey and Redis are used'
 	@echo '  ONLY=A,B         Select parts'
 	@echo '  ROUNDS=N         Set the number of rounds'
@@ -52,6 +53,11 @@ bench_commands_output = $(if $(filter-out mixes,$(ONLY))$(ROUNDS)$(ARGS),,--outp
 
 bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 6 minutes for each of ROUNDS=3
 	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) $(bench_commands_output)
+
+# The published table needs a baseline.
+bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp and BASELINE; takes 2 minutes for each of ROUNDS=5
+	$(call benchmark,unpipelined) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
+		$(if $(BASELINE),--baseline=$(BASELINE) $(call bench_output,unpipelined.json))
 
 bench-collections: $(RELEASE_BUILD) #: Compare collections and large strings with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
@@ -110,6 +116,6 @@ bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_B
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes
 
-bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-redis and bench-commands; measures nothing
+bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-redis, bench-commands and bench-unpipelined; measures nothing
 	$(PYTHON) bench/chart.py
 	$(PYTHON) bench/publish.py
