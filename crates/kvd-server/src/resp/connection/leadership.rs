@@ -14,8 +14,11 @@ use kvd_resp::parse::{Parser, Requests};
 
 use super::Connection;
 use crate::net::connection_info::ConnectionInfo;
+use crate::net::stream::Stream;
+use crate::net::timeouts::ConnectionTimer;
 use crate::resp::proxy::{self, Handover};
 use crate::resp::service::IoBuffers;
+use crate::resp::socket::Socket;
 use crate::state::ServerState;
 
 /// The flags that a connection shares with [`follow_leadership`].
@@ -36,6 +39,27 @@ impl Mobility {
     pub(super) async fn wait_for_move(&self) {
         poll_fn(|_| if self.must_move() { Poll::Ready(()) } else { Poll::Pending }).await
     }
+}
+
+/// Returns a proxied connection if this member is the leader, and otherwise hands it back or refuses it.
+pub(super) async fn accept_proxied(
+    server: &ServerState,
+    stream: Stream,
+    info: &ConnectionInfo,
+    timer: &ConnectionTimer,
+) -> io::Result<Option<Stream>> {
+    let Some(member) = server.member() else { return Ok(Some(stream)) };
+
+    // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
+    match (member.remote_leader(true).await, &info.marker) {
+        (Ok(None), _) => return Ok(Some(stream)),
+        (Ok(Some(_)), Some(marker)) => {
+            proxy::hand_back(&mut Socket::new(stream, timer, server), marker, None, &[]).await?
+        }
+        (Ok(Some(_)), None) => {}
+        (Err(_), _) => proxy::refuse(server, &mut Socket::new(stream, timer, server)).await?,
+    }
+    Ok(None)
 }
 
 /// Runs `serving` until it ends, or until a change of leader closes the connection.

@@ -29,12 +29,12 @@ use kvd_store::blocking::{self, MANY_ITEMS};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
-use self::leadership::{Mobility, follow_leadership};
+use self::leadership::{Mobility, accept_proxied, follow_leadership};
 use self::output::Meanwhile;
 use super::clients::Client;
 use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
-use super::proxy::{self, Handover};
+use super::proxy::Handover;
 use super::service::{IoBuffers, SHORT_READ_BYTES, Service};
 use super::session::login::Login;
 use super::session::{Origin, Session};
@@ -105,22 +105,16 @@ pub(crate) async fn serve(
     stopping: &watch::Receiver<bool>,
 ) -> io::Result<()> {
     let server = &*service.worker.server;
-    let mut socket = Socket::new(stream, timer, server);
-
-    // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
-    if info.is_forwarded
-        && let Some(member) = server.member()
-    {
-        match (member.remote_leader(true).await, &info.marker) {
-            (Ok(None), _) => {}
-            (Ok(Some(_)), Some(marker)) => return Box::pin(proxy::hand_back(&mut socket, marker, None, &[])).await,
-            (Ok(Some(_)), None) => return Ok(()),
-            (Err(_), _) => return Box::pin(proxy::refuse(server, &mut socket)).await,
-        }
-    }
+    let stream = if info.is_forwarded {
+        // Boxed so that this future does not add to the size of every connection.
+        let Some(stream) = Box::pin(accept_proxied(server, stream, info, timer)).await? else { return Ok(()) };
+        stream
+    } else {
+        stream
+    };
 
     let mobility = Mobility::default();
-    let serving = pin!(serve_requests(service, socket, info, timer, stopping, &mobility));
+    let serving = pin!(serve_requests(service, stream, info, timer, stopping, &mobility));
     let is_standalone = server.backend.get().is_some_and(|backend| backend.member().is_none());
     if is_standalone { serving.await } else { Box::pin(follow_leadership(server, info, &mobility, serving)).await }
 }
@@ -128,7 +122,7 @@ pub(crate) async fn serve(
 /// Reads and answers requests. On shutdown, the complete requests in the input buffer still get responses.
 async fn serve_requests(
     service: &Service,
-    socket: Socket<'_>,
+    stream: Stream,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
     stopping: &watch::Receiver<bool>,
@@ -136,7 +130,7 @@ async fn serve_requests(
 ) -> io::Result<()> {
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let mut connection = Connection {
-        socket,
+        socket: Socket::new(stream, timer, &service.worker.server),
         timer,
         stopping,
         session: new_session(service, info, timer, waker),
