@@ -264,6 +264,7 @@ impl<'r> Pipeline<'r> {
                 self.stopwatch.lap(session, index);
                 match other {
                     Ok(Plan::Data(commands, format)) => return Rest::Work(Work::Commands(Box::new(commands), format)),
+                    Ok(Plan::Action(Action::Multi)) => transaction::multi(session),
                     Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {
                         self.lap(session)
                     }

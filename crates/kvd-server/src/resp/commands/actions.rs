@@ -10,6 +10,7 @@ use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
 
 use super::{blocking, configure, exec, lcs, procedure, pubsub, scan, server, transaction, wait};
+use crate::boxed::boxed;
 use crate::resp::access::access_of_action;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
@@ -33,8 +34,8 @@ async fn try_act<'s>(
 ) -> Result<Option<Blocked<'s>>, RespError> {
     // The large futures are boxed so that they do not add to the cost of every command.
     match action {
-        Action::Multi => transaction::multi(session)?,
-        Action::Exec => Box::pin(exec::exec(session)).await?,
+        Action::Multi => transaction::multi(session),
+        Action::Exec => boxed(|| exec::exec(session)).await?,
         Action::Discard => transaction::discard(session)?,
         Action::Watch(keys) => Box::pin(transaction::watch(session, keys)).await?,
         Action::Unwatch => {

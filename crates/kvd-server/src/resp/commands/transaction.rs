@@ -48,9 +48,9 @@ fn check_queued(
     principal.check_permission(&access).map_err(|denied| StoreError::from(denied).to_resp(spec.name))
 }
 
-pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
+pub(crate) fn multi(session: &mut Session<'_>) {
     if session.queue.is_some() {
-        return Err(error::NESTED_MULTI.into());
+        return session.write_error(error::NESTED_MULTI);
     }
 
     let requests = Requests::default();
@@ -59,7 +59,6 @@ pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
     session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false });
     session.client.info().queued = Some(0);
     session.ok();
-    Ok(())
 }
 
 pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) {
@@ -152,7 +151,7 @@ pub(crate) async fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Resu
     let mut position = session.receipt.position;
     for (index, key) in keys.into_iter().map(Key::into_owned).enumerate() {
         if time_slice::is_over_at(index) {
-            time_slice::end().await;
+            session.wait(async |_| time_slice::end().await).await;
         }
 
         let peek = Command::Peek { key: key.borrow() };
