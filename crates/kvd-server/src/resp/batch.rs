@@ -129,7 +129,7 @@ async fn execute(
     if store.is_clock_paused()
         && requests.iter().any(|request| plan(&request).is_ok_and(|(_, plan)| needs_clock(store, &plan, database)))
     {
-        store.wait_for_clock().await;
+        session.wait(async |_| store.wait_for_clock().await).await;
     }
 
     let cached_scripts = &session.service.shared.scripts;

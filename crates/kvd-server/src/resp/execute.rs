@@ -163,7 +163,7 @@ async fn execute_within_budget(
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
     if let Some(delay) = session.server.contention.delay(slice::from_ref(&command)) {
-        delay.await;
+        session.wait(async |_| delay.await).await;
     }
 
     let is_long = matches!(command, CommandRef::Long(_));

@@ -64,7 +64,7 @@ pub(crate) async fn route<'s, 'r>(
     let runs_here = !session.is_follower && !session.is_relaxed && session.store.is_some_and(Store::has_keys);
     let is_large = runs_here && request.len() > MANY_ITEMS;
     if let Some(store) = session.store.filter(|store| is_large && store.is_clock_paused()) {
-        store.wait_for_clock().await;
+        session.wait(async |_| store.wait_for_clock().await).await;
     }
     let plan = if is_queued || is_large { None } else { spec.and_then(|spec| Some((spec, spec.plan(&request).ok()?))) };
 
@@ -78,7 +78,7 @@ pub(crate) async fn route<'s, 'r>(
             }
         }
         if let Some(store) = session.store.filter(|store| needs_clock(store, plan, session.database)) {
-            store.wait_for_clock().await;
+            session.wait(async |_| store.wait_for_clock().await).await;
         }
     }
 
@@ -93,7 +93,7 @@ pub(crate) async fn route<'s, 'r>(
     let keeps_state = is_muted == session.replies.muted_from.is_some();
     let joins = keeps_state && session.listener.is_none() && matches!(destination, Ok(Some(to)) if pending.accepts(to));
     if !joins && !pending.is_empty() {
-        if !pending.drain(session).await {
+        if !session.wait(async |session| pending.drain(session).await).await {
             return Next::Full;
         }
         stopwatch.lap(session, index);
@@ -106,7 +106,7 @@ pub(crate) async fn route<'s, 'r>(
 
     session.replies.end_skip();
     if !keeps_state {
-        session.set_muted(is_muted).await;
+        session.wait(async |session| session.set_muted(is_muted).await).await;
     }
 
     let screened = session.screen(&request);
@@ -185,7 +185,7 @@ async fn choose_executor(session: &mut Session<'_>, spec: &CommandSpec, plan: &P
     }
 
     if !session.is_follower {
-        session.read_from_now_on(Reads::Linearizable).await;
+        session.wait(async |session| session.read_from_now_on(Reads::Linearizable).await).await;
     }
     // Leadership may have moved during the wait.
     let needs_leader = session.is_follower && !can_serve_locally(session, spec, plan);

@@ -164,7 +164,8 @@ pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
 async fn exec_large(session: &mut Session<'_>, queue: Queue, checks: Vec<Check<'static>>) -> Result<(), RespError> {
     let Queue { requests, specs, .. } = queue;
     let requests = Arc::new(requests);
-    let planned = plan_in_pieces(session, &specs, &requests, Some(&requests)).await?;
+    let planned =
+        session.wait(async |session| plan_in_pieces(session, &specs, &requests, Some(&requests)).await).await?;
     let runnable = planned.runnable(&requests, &checks);
     if !planned.others.is_empty() || planned.clears() {
         run_planned(session, planned, &requests, checks, runnable).await;
@@ -190,7 +191,8 @@ pub(crate) async fn run_queued(
     checks: Vec<Check<'static>>,
 ) -> Result<(), RespError> {
     if is_large(session, requests, &checks, requests.iter().map(|request| request.bytes()).sum()) {
-        let planned = Box::pin(plan_in_pieces(session, specs, requests, None)).await?;
+        let planning = session.wait(async |session| plan_in_pieces(session, specs, requests, None).await);
+        let planned = Box::pin(planning).await?;
         let runnable = planned.runnable(requests, &checks);
         run_planned(session, planned, requests, checks, runnable).await;
     } else {

@@ -102,6 +102,7 @@ impl Session<'_> {
             Principal::Authenticated(AuthenticatedUser { token, address }) if authenticator.requires_auth() => Some(
                 Login::authenticated(authenticator.find_by_hash(&token.hash, self.now())?, authenticator, *address),
             ),
+            Principal::Owner => Some(Login::of(Principal::Owner, authenticator.version, self.now())),
             _ => None,
         });
 

@@ -295,7 +295,7 @@ impl<'s> Session<'s> {
         output
     }
 
-    /// Does the same after a wait of the session's owner, such as a connection that has waited for its socket.
+    /// Refreshes the client's identity after a wait of the session's owner, such as a connection that has waited for its socket.
     #[inline]
     pub(crate) fn resume(&mut self) {
         self.refresh_auth();
