@@ -35,7 +35,7 @@ pub(crate) fn sliced<F: Future>(connection: F) -> impl Future<Output = F::Output
             ready!(pin!(yield_now()).poll(context));
         }
 
-        batch::send_overdue(Instant::now);
+        batch::send_overdue(SLICE, Instant::now);
         STARTED.set(None);
         let result = connection.as_mut().poll(context);
         must_yield = HAS_MOVED_MUCH.take();
@@ -55,7 +55,7 @@ pub(crate) fn note_transfer(bytes: usize) {
 
 #[inline]
 pub(crate) fn is_over(now: Instant) -> bool {
-    batch::send_overdue(|| now);
+    batch::send_overdue(SLICE, || now);
 
     let Some(started) = STARTED.get() else {
         STARTED.set(Some(now));

@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 use kvd_testkit::{Faults, Launch, RespConnection, Server, resp_request};
 use rustix::process::Signal;
@@ -58,6 +60,14 @@ fn value(len: usize) -> Vec<u8> {
     (0..len).map(|index| (index * 7 + index / 251 + len) as u8).collect()
 }
 
+/// Makes a lost response fail the test instead of blocking it.
+fn with_timeout<S: AsFd>(socket: S) -> S {
+    // The option belongs to the socket, and is the same for TCP and Unix sockets.
+    let duplicate = UnixStream::from(socket.as_fd().try_clone_to_owned().unwrap());
+    duplicate.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    socket
+}
+
 impl Fixture {
     fn start(launch: impl FnOnce(&[&str]) -> Launch) -> Fixture {
         let certificates = tempfile::tempdir().unwrap();
@@ -84,12 +94,16 @@ impl Fixture {
             Protocol::Resp => (self.server.resp_address(), "resp", "resp.sock"),
         };
         let stream: Box<dyn Duplex> = match transport {
-            Transport::Tcp => Box::new(TcpStream::connect(address).unwrap()),
+            Transport::Tcp => Box::new(with_timeout(TcpStream::connect(address).unwrap())),
             Transport::Unix => {
-                Box::new(UnixStream::connect(self.server.data_dir().with_file_name(socket_name)).unwrap())
+                let path = self.server.data_dir().with_file_name(socket_name);
+                Box::new(with_timeout(UnixStream::connect(path).unwrap()))
             }
             Transport::Tls => {
-                Box::new(tls::connect(self.tls_address(field), self.certificates.path(), &rustls::version::TLS13, None))
+                let address = self.tls_address(field);
+                let stream = tls::connect(address, self.certificates.path(), &rustls::version::TLS13, None);
+                with_timeout(&stream.sock);
+                Box::new(stream)
             }
         };
 
@@ -244,7 +258,7 @@ fn responses_survive_short_writes_of_the_submission_queue() {
 fn a_refused_submission_queue_is_logged_once_and_replaced_by_plain_calls() {
     let faults = Faults::build();
     for call in ["io_setup", "io_submit", "io_getevents"] {
-        let mut fixture = Fixture::start(|args| faults.of_refused_call(call, args));
+        let mut fixture = Fixture::start(|args| faults.of_refused_calls(call, args));
         fixture.serve_clients();
 
         assert!(fixture.server.stop().success());
@@ -252,11 +266,10 @@ fn a_refused_submission_queue_is_logged_once_and_replaced_by_plain_calls() {
     }
 }
 
-/// Docker's default seccomp profile refuses this call, and allows those of the queue.
 #[test]
-fn the_submission_queue_does_not_need_io_uring() {
+fn the_submission_queue_works_under_the_seccomp_filter_of_a_container() {
     let faults = Faults::build();
-    let fixture = Fixture::start(|args| faults.of_refused_call("io_uring_setup", args));
+    let fixture = Fixture::start(|args| faults.of_refused_calls("container", args));
     fixture.serve_clients();
     assert!(fixture.has_submission_queue() && !fixture.server.log().contains(WARNING), "{}", fixture.server.log());
 }

@@ -154,34 +154,39 @@ __attribute__((constructor)) static void begin(void)
     install_filter(filter, sizeof filter / sizeof *filter);
 }
 
-/* Makes the system call that FAULTS_REFUSED_CALL names fail with EPERM. */
-__attribute__((constructor)) static void refuse_call(void)
+/* Makes the system calls that FAULTS_REFUSED_CALLS names fail. */
+__attribute__((constructor)) static void refuse_calls(void)
 {
     static const struct {
         const char *name;
-        unsigned number;
+        unsigned number, error;
     } calls[] = {
-        {"io_setup", SYS_io_setup},
-        {"io_submit", SYS_io_submit},
-        {"io_getevents", SYS_io_getevents},
-        {"io_uring_setup", SYS_io_uring_setup},
+        {"io_setup", SYS_io_setup, EPERM},
+        {"io_submit", SYS_io_submit, EPERM},
+        {"io_getevents", SYS_io_getevents, EPERM},
+        {"container", SYS_clone3, ENOSYS},
+        {"container", SYS_io_uring_setup, EPERM},
+        {"container", SYS_io_uring_enter, EPERM},
+        {"container", SYS_io_uring_register, EPERM},
+        {"container", SYS_bpf, EPERM},
+        {"container", SYS_perf_event_open, EPERM},
+        {"container", SYS_userfaultfd, EPERM},
+        {"container", SYS_mbind, EPERM},
+        {"container", SYS_get_mempolicy, EPERM},
+        {"container", SYS_set_mempolicy, EPERM},
+        {"container", SYS_move_pages, EPERM},
+        {"container", SYS_unshare, EPERM},
     };
-    const char *name = getenv("FAULTS_REFUSED_CALL");
-    if (name == NULL)
-        return;
+    const char *name = getenv("FAULTS_REFUSED_CALLS");
 
-    for (size_t index = 0; index < sizeof calls / sizeof *calls; index++) {
-        if (strcmp(name, calls[index].name) != 0)
-            continue;
+    for (size_t index = 0; name != NULL && index < sizeof calls / sizeof *calls; index++) {
         struct sock_filter filter[] = {
             BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
             BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, calls[index].number, 0, 1),
-            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM),
+            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | calls[index].error),
             BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
         };
-        install_filter(filter, sizeof filter / sizeof *filter);
-        return;
+        if (strcmp(name, calls[index].name) == 0)
+            install_filter(filter, sizeof filter / sizeof *filter);
     }
-    fprintf(stderr, "unknown system call: %s\n", name);
-    _exit(99);
 }

@@ -96,9 +96,10 @@ impl Faults {
         self.preload(args, "FAULTS_UNSENT", "refused".to_owned())
     }
 
-    /// Configures a server for which a seccomp filter refuses one of the system calls for asynchronous I/O.
-    pub fn of_refused_call(&self, name: &str, args: &[&str]) -> Launch {
-        self.preload(args, "FAULTS_REFUSED_CALL", name.to_owned())
+    /// Configures a server for which a seccomp filter refuses a system call for asynchronous I/O, such as `io_submit`. The name
+    /// `container` refuses the calls that a server could use, but that Docker's default profile forbids.
+    pub fn of_refused_calls(&self, name: &str, args: &[&str]) -> Launch {
+        self.preload(args, "FAULTS_REFUSED_CALLS", name.to_owned())
     }
 
     /// Configures a server for which `io_submit` accepts only some of its transfers, and sends only a part of each write.

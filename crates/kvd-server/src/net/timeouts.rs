@@ -81,6 +81,7 @@ impl Conditions {
             () if self.is_timeout_set => Some("that setting differs from its default"),
             () if !timer.is_trusted() => Some("it has not authenticated"),
             () if timer.is_closing.get() => Some("it has exceeded a limit"),
+            () if timer.has_discarded_input.get() => Some("it sends requests after the end of its connection"),
             () if self.are_connections_short => Some("new clients are waiting for a connection"),
             () if self.pressure.has_excess_buffers => Some("memory is short"),
             () if self.pressure.has_excess_versions && is_exporting => Some("its export keeps too many old versions"),
@@ -98,8 +99,10 @@ pub(crate) struct ConnectionTimer {
     is_streaming: Cell<bool>,
     /// Whether only the client ends the stream, in which case a disconnect must be detected.
     is_endless: Cell<bool>,
-    /// Whether the socket is too full for a response that the protocol considers sent.
+    /// Whether the socket is too full for a response, without the knowledge of the protocol.
     has_unsent_output: Cell<bool>,
+    /// Whether the client has sent input after the end of its connection.
+    has_discarded_input: Cell<bool>,
     /// Wakes the stream's writer when the client has read some data.
     unblocked: Cell<Option<Waker>>,
     /// Aborts the connection's task from any thread. It is set before the task first runs.
@@ -143,6 +146,7 @@ impl ConnectionTimer {
             is_streaming: Cell::new(false),
             is_endless: Cell::new(false),
             has_unsent_output: Cell::new(false),
+            has_discarded_input: Cell::new(false),
             unblocked: Cell::new(None),
             abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
@@ -185,18 +189,24 @@ impl ConnectionTimer {
         self.since.set(self.clock.get());
     }
 
-    /// Returns the phase whose limits apply. A connection is not at rest while its client leaves a response unread.
+    /// Returns the phase whose limits apply. A client that leaves a response unread is paused, even if its protocol is unaware.
     fn limiting_phase(&self) -> Phase {
         match self.phase.get() {
-            Phase::Idle | Phase::Resting | Phase::Stream if self.has_unsent_output.get() => Phase::Unread,
+            Phase::Idle | Phase::Resting | Phase::Stream | Phase::Request if self.has_unsent_output.get() => {
+                Phase::Unread
+            }
             phase => phase,
         }
     }
 
-    /// Records whether the socket is too full for a response that the protocol considers sent.
+    /// Records whether the socket is too full for a response, without the knowledge of the protocol.
     pub(crate) fn set_unsent_output(&self, has_unsent_output: bool) {
         self.has_unsent_output.set(has_unsent_output);
-        self.since.set(self.clock.get());
+    }
+
+    /// Records that the client has sent input after the end of its connection. It must then read its last responses in time.
+    pub(crate) fn note_discarded_input(&self) {
+        self.has_discarded_input.set(true);
     }
 
     /// Records that a complete request header has arrived.
@@ -256,8 +266,8 @@ impl ConnectionTimer {
         self.moved_bytes.set(self.moved_bytes.get().wrapping_add(bytes));
     }
 
-    /// Records that a client has sent more requests, which counts as progress even while it does not read.
-    pub(crate) fn has_received(&self, bytes: usize) {
+    /// Records progress that restarts the current phase's timeout, such as further requests from a client that does not read.
+    pub(crate) fn has_progressed(&self, bytes: usize) {
         self.has_moved(bytes);
         self.since.set(self.clock.get());
     }

@@ -214,7 +214,7 @@ impl<'s> Socket<'s> {
             output.advance(len);
             coop::consume_budget().await;
         } else {
-            timer.has_received(read_step(stream, &mut backlog.requests).await?);
+            timer.has_progressed(read_step(stream, &mut backlog.requests).await?);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 //!    queues behind the other connections.
 //! 4. That task sends all held responses.
 //!
-//! The responses leave earlier if the batch is full, if the oldest has waited for [`DELAY_MAX`], and before long work. A
+//! The responses leave earlier if the batch is full, if the oldest has waited for a time slice, and before long work. A
 //! connection that is alone in its turn reads and writes directly.
 
 use std::cell::{Cell, RefCell};
@@ -33,9 +33,6 @@ pub(super) const RECEIVED_BYTES_MAX: usize = 2 << 10;
 
 /// The amount of held output at which the batch is sent.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
-
-/// No further connection runs once a held response has waited this long.
-const DELAY_MAX: Duration = Duration::from_micros(250);
 
 type Endpoints = ArrayVec<Rc<Endpoint>, TRANSFERS_MAX>;
 
@@ -114,10 +111,10 @@ pub(super) fn deregister(signal: &ReadSignal) {
 
 /// Runs the sending task of this thread.
 pub(crate) async fn send_after_each_turn() {
-    poll_fn(|context| {
-        BATCH.with(|batch| {
-            batch.sender.borrow_mut().get_or_insert_with(|| context.waker().clone());
-        });
+    let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    BATCH.with(|batch| batch.sender.replace(Some(waker)));
+
+    poll_fn(|_| {
         send_held();
         Poll::Pending
     })
@@ -143,9 +140,9 @@ pub(super) fn receive_ready() {
     });
 }
 
-/// Returns whether a response is likely to have company in the batch. That is so for all but the first after a lone request.
+/// Returns whether to hold a short response. The first response after a lone request is written directly.
 #[inline]
-pub(super) fn is_worth_joining() -> bool {
+pub(super) fn should_hold() -> bool {
     BATCH.with(|batch| batch.held_since.get().is_some() || !batch.is_alone.take() && batch.sender.borrow().is_some())
 }
 
@@ -179,11 +176,11 @@ pub(crate) fn send_held() {
     });
 }
 
-/// Sends all held output if some has waited for [`DELAY_MAX`]. `now` is called only if there is any.
+/// Sends all held output if some has waited for `delay_max`. `now` is called only if there is any.
 #[inline]
-pub(crate) fn send_overdue(now: impl FnOnce() -> Instant) {
+pub(crate) fn send_overdue(delay_max: Duration, now: impl FnOnce() -> Instant) {
     BATCH.with(|batch| {
-        if batch.held_since.get().is_some_and(|since| now().saturating_duration_since(since) >= DELAY_MAX) {
+        if batch.held_since.get().is_some_and(|since| now().saturating_duration_since(since) >= delay_max) {
             batch.send();
         }
     });
@@ -257,7 +254,7 @@ impl Batch {
         if let Some(error) = self.transfers.borrow_mut().run(transfers) {
             WARNING.call_once(|| {
                 warn!(%error, "cannot batch socket calls, so busy connections need more CPU time: allow io_setup, \
-                     io_submit and io_getevents in the seccomp filter, or raise fs.aio-max-nr, and restart kvd");
+                     io_submit, io_getevents and io_destroy in the seccomp filter, or raise fs.aio-max-nr, and restart kvd");
             });
         }
     }

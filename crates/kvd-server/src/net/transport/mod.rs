@@ -92,8 +92,11 @@ impl Transport {
         }))
     }
 
-    /// Runs the protocol that uses this transport, and then waits until the socket has taken the output that was accepted.
-    pub(crate) async fn drive<T>(&self, mut protocol: Pin<&mut impl Future<Output = T>>) -> T {
+    /// Runs the protocol that uses this transport, and then waits until the socket has accepted the protocol's output.
+    pub(crate) async fn drive<E: From<io::Error>>(
+        &self,
+        mut protocol: Pin<&mut impl Future<Output = Result<(), E>>>,
+    ) -> Result<(), E> {
         let result = poll_fn(|context| {
             let polled = protocol.as_mut().poll(context);
             if self.0.output_state.get() == OutputState::Remainder {
@@ -104,8 +107,13 @@ impl Transport {
         });
         let result = result.await;
 
-        poll_fn(|context| self.0.poll_linger(context)).await;
-        result
+        let finished = poll_fn(|context| match self.0.poll_finish(context) {
+            // A protocol that has ended in a blocked write has given up on its client.
+            Poll::Pending if self.0.is_blocked.get() => Poll::Ready(Ok(())),
+            polled => polled,
+        });
+        let finished = finished.await;
+        result.and(finished.map_err(E::from))
     }
 
     /// Returns the peer and local addresses, or `None` for a Unix socket.
@@ -172,7 +180,7 @@ impl Transport {
     pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let endpoint = &self.0;
         let len = pieces.iter().map(|piece| piece.len()).sum();
-        if batch::is_worth_joining() && endpoint.try_hold(pieces, len) {
+        if batch::should_hold() && endpoint.try_hold(pieces, len) {
             batch::add_output(endpoint, len);
             return Ok(len);
         }
@@ -180,7 +188,11 @@ impl Transport {
         // This keeps the connection's order, and no held response waits for a long transfer.
         batch::send_held();
         let written = endpoint.send_remainder().and_then(|()| endpoint.socket.try_write(pieces));
-        endpoint.is_blocked.set(written.as_ref().ok() != Some(&len));
+        if written.as_ref().is_ok_and(|written| *written == len) {
+            endpoint.is_blocked.set(false);
+        } else {
+            endpoint.block();
+        }
         written
     }
 }
@@ -262,6 +274,12 @@ impl Endpoint {
         fits
     }
 
+    /// Records that the protocol has found the socket full. From then on, the protocol itself reports the client's pause.
+    fn block(&self) {
+        self.is_blocked.set(true);
+        self.timer.set_unsent_output(false);
+    }
+
     fn charge_output(&self, bytes: usize) {
         let mut charge = self.charge.take().unwrap_or_else(|| Box::new(self.timer.account.charge()));
         charge.set(bytes);
@@ -269,26 +287,32 @@ impl Endpoint {
     }
 
     /// Handles the result of sending `output`, which has been taken from this endpoint.
-    fn finish_send(&self, mut output: Vec<u8>, result: Result<usize, Errno>) {
-        let had_remainder = self.output_state.replace(OutputState::Empty) == OutputState::Remainder;
+    #[inline]
+    fn finish_send(&self, output: Vec<u8>, result: Result<usize, Errno>) {
         match result {
             Ok(sent) if sent == output.len() => {}
-            Ok(_) | Err(Errno::AGAIN) => {
-                output.drain(..result.unwrap_or(0));
-                self.output.set(output);
-                self.output_state.set(OutputState::Remainder);
-                if !had_remainder {
-                    self.timer.set_unsent_output(true);
-                    self.signal.wake_task();
-                }
-                return;
-            }
+            Ok(sent) => return self.keep_remainder(output, sent),
+            Err(Errno::AGAIN) => return self.keep_remainder(output, 0),
             Err(errno) => self.fail(errno),
         }
 
         self.charge.set(None);
-        if had_remainder {
+        if self.output_state.replace(OutputState::Empty) == OutputState::Remainder {
             self.timer.set_unsent_output(false);
+            self.timer.has_progressed(output.len());
+        }
+    }
+
+    /// Keeps the part of `output` that follows the `sent` bytes.
+    #[cold]
+    fn keep_remainder(&self, mut output: Vec<u8>, sent: usize) {
+        output.drain(..sent);
+        self.output.set(output);
+        self.timer.has_progressed(sent);
+
+        if self.output_state.replace(OutputState::Remainder) == OutputState::Held {
+            self.timer.set_unsent_output(!self.is_blocked.get());
+            self.signal.wake_task();
         }
     }
 
@@ -321,32 +345,27 @@ impl Endpoint {
         }
     }
 
-    /// Polls until the socket has taken all output that was accepted from the connection.
-    fn poll_send_all(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Polls until the socket has accepted the last output of the connection. Further input is discarded meanwhile, because the
+    /// client may read only after it has sent all its requests.
+    fn poll_finish(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.output_state.get() == OutputState::Held {
             batch::send_held();
         }
-        self.poll_send_remainder(context)
-    }
-
-    /// Polls until the socket of a finished protocol may close.
-    fn poll_linger(&self, context: &mut Context<'_>) -> Poll<()> {
-        // A protocol that has ended in a blocked write has given up on its client.
-        if self.poll_send_all(context).is_ready() || self.is_blocked.get() {
-            return Poll::Ready(());
+        if let Poll::Ready(sent) = self.poll_send_remainder(context) {
+            return Poll::Ready(sent);
         }
         self.timer.reading_is_due();
 
-        // Discard further requests, because the client may read only after it has sent them all.
         let mut space = [MaybeUninit::uninit(); SMALL_BYTES];
-        while ready!(self.socket.poll_read_ready(context)).is_ok() {
+        loop {
+            ready!(self.socket.poll_read_ready(context))?;
             match self.socket.try_read(&mut ReadBuf::uninit(&mut space)) {
                 Ok(0) => return Poll::Pending,
-                Err(error) if error.kind() != ErrorKind::WouldBlock => break,
-                _ => {}
+                Ok(_) => self.timer.note_discarded_input(),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        Poll::Ready(())
     }
 
     fn fail(&self, errno: Errno) {
@@ -394,7 +413,7 @@ impl AsyncWrite for Transport {
     ) -> Poll<io::Result<usize>> {
         loop {
             if self.poll_write_ready(context)?.is_pending() {
-                self.0.is_blocked.set(true);
+                self.0.block();
                 return Poll::Pending;
             }
             match self.try_write(pieces) {
@@ -414,7 +433,7 @@ impl AsyncWrite for Transport {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.0.poll_send_all(context))?;
+        ready!(self.0.poll_finish(context))?;
         Poll::Ready(self.0.socket.shut_down())
     }
 }

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream as ClientSocket;
 use std::time::{Duration, Instant};
 
 use kvd_platform::TRANSFERS_MAX;
+use kvd_store::Pressure;
 use kvd_types::Limits;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
 
 use super::*;
-use crate::net::timeouts::Timeouts;
+use crate::net::timeouts::{Conditions, Timeouts};
 use crate::time_slice;
 
 /// A response that the batch holds, and that does not fit in the socket.
@@ -26,6 +27,7 @@ struct Connection {
     client: ClientSocket,
     timer: Rc<ConnectionTimer>,
     task: JoinHandle<io::Result<()>>,
+    timeouts: Timeouts,
 }
 
 /// Runs a test on a thread that works like a worker.
@@ -33,7 +35,7 @@ fn on_worker(test: impl AsyncFnOnce()) {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).unwrap();
     runtime.block_on(async {
         spawn_local(batch::send_after_each_turn());
-        tokio::time::timeout(Duration::from_secs(120), test()).await.expect("the test does not hang");
+        tokio::time::timeout(Duration::from_secs(60), test()).await.expect("the test does not hang");
     });
 }
 
@@ -45,13 +47,32 @@ fn connect(protocol: impl AsyncFnOnce(Transport) -> io::Result<()> + 'static) ->
     client.set_nonblocking(true).unwrap();
 
     let clock = Rc::new(Cell::new(tokio::time::Instant::now()));
-    let timer = Timeouts::new(&Limits::DEFAULT, 1, clock, &Arc::default()).begin();
+    let mut limits = Limits::DEFAULT;
+    limits.body_idle_timeout = Duration::from_millis(20);
+    let mut timeouts = Timeouts::new(&limits, 1, clock, &Arc::default());
+    let timer = timeouts.begin();
     let task_timer = Rc::clone(&timer);
     let task = spawn_local(async move {
         let transport = Transport::new(Socket::Unix(UnixStream::from_std(server)?), &task_timer).await;
+        // A write that has waited for the socket is not held, and the runtime does not know yet that this socket is empty.
+        poll_fn(|context| transport.poll_write_ready(context)).await?;
         transport.drive(pin!(protocol(transport.clone()))).await
     });
-    Connection { client, timer, task }
+    timeouts.register(&timer, task.abort_handle());
+    Connection { client, timer, task, timeouts }
+}
+
+impl Connection {
+    /// Returns whether the sweeps abort the connection well after `body_idle_timeout`. `is_timeout_set` says whether that limit
+    /// applies to every paused client.
+    async fn times_out(&mut self, is_timeout_set: bool) -> bool {
+        for _ in 0..8 {
+            let conditions = Conditions { is_timeout_set, are_connections_short: false, pressure: Pressure::latest() };
+            self.timeouts.sweep(|| conditions).await;
+        }
+        settle().await;
+        self.task.is_finished()
+    }
 }
 
 /// Lets the tasks run until they wait for their sockets.
@@ -175,22 +196,65 @@ fn a_remainder_is_charged_and_sent_while_the_protocol_waits_for_something_else()
 }
 
 #[test]
-fn a_finished_protocol_sends_its_remainder_to_a_client_that_first_sends_more() {
+fn a_client_that_leaves_a_remainder_unread_is_paused_in_any_phase() {
     on_worker(async || {
-        let connection = connect(async |mut transport| transport.write_all(&LONG_RESPONSE).await);
-        settle().await;
-        assert!(!connection.task.is_finished());
+        for enter_phase in [ConnectionTimer::rests, ConnectionTimer::request_begins] {
+            for (response, is_paused) in [(&LONG_RESPONSE[..], true), (&LONG_RESPONSE[..10], false)] {
+                let mut connection = connect(async move |mut transport| {
+                    transport.write_all(response).await?;
+                    enter_phase(&transport.0.timer);
+                    pending().await
+                });
+                settle().await;
 
-        let mut unsent_bytes = 4 << 20;
-        while unsent_bytes > 0 {
-            match (&connection.client).write(&LONG_RESPONSE[..LONG_RESPONSE.len().min(unsent_bytes)]) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => yield_now().await,
-                written => unsent_bytes -= written.unwrap(),
+                assert!(!connection.times_out(false).await);
+                assert_eq!(connection.times_out(true).await, is_paused);
             }
         }
-        settle().await;
+    });
+}
 
-        assert_eq!(read_to_end(&connection.client).await, LONG_RESPONSE);
+/// Returns a connection whose protocol has ended with a remainder, with or without closing its write side.
+async fn finished_connection(shuts_down: bool) -> Connection {
+    let connection = connect(async move |mut transport| {
+        transport.write_all(&LONG_RESPONSE).await?;
+        if shuts_down { transport.shutdown().await } else { Ok(()) }
+    });
+    settle().await;
+    assert!(!connection.task.is_finished());
+    connection
+}
+
+#[test]
+fn a_finished_protocol_sends_its_remainder_to_a_client_that_first_sends_more() {
+    on_worker(async || {
+        for shuts_down in [false, true] {
+            let connection = finished_connection(shuts_down).await;
+
+            let mut unsent_bytes = 4 << 20;
+            while unsent_bytes > 0 {
+                match (&connection.client).write(&LONG_RESPONSE[..LONG_RESPONSE.len().min(unsent_bytes)]) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => yield_now().await,
+                    written => unsent_bytes -= written.unwrap(),
+                }
+            }
+            settle().await;
+
+            assert_eq!(read_to_end(&connection.client).await, LONG_RESPONSE);
+        }
+    });
+}
+
+#[test]
+fn a_finished_protocol_waits_for_a_silent_client_but_not_for_one_that_only_sends() {
+    on_worker(async || {
+        for shuts_down in [false, true] {
+            let mut connection = finished_connection(shuts_down).await;
+            assert!(!connection.times_out(false).await);
+
+            connection.client.write_all(b"request").unwrap();
+            assert!(connection.times_out(false).await);
+        }
     });
 }
 

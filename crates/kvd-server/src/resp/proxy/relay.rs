@@ -200,7 +200,7 @@ async fn relay_requests(
 
         match read_charged(client, unsent, &mut charge).await? {
             0 => return Ok(()),
-            bytes => timer.has_received(bytes),
+            bytes => timer.has_progressed(bytes),
         }
     }
 }
