@@ -13,9 +13,9 @@ const VALUE_BYTES: usize = 8 << 20;
 const STALLED_CLIENTS: usize = 40;
 const FLAGS: &[&str] = &["--max-memory", "96MiB"];
 
-/// The maximum buffer memory in bytes: the limit for unsent responses, which is a quarter of `--max-memory`, plus one
-/// response that may exceed that limit.
-const BUFFER_BYTES_MAX: u64 = (24 << 20) + 3 * VALUE_BYTES as u64;
+/// The maximum buffer memory in bytes: the shared part of the clients' budget, which is at most three quarters of `--max-memory`,
+/// plus one response that may exceed it.
+const BUFFER_BYTES_MAX: u64 = (72 << 20) + VALUE_BYTES as u64;
 
 /// The allowed growth of the server's memory in bytes: half of what one copy of the value per stalled client would
 /// need.
