@@ -8,7 +8,7 @@ use std::ptr;
 use libc::{c_long, c_ulong};
 use rustix::io::Errno;
 
-use crate::transfers::{Buffer, TRANSFERS_MAX, Transfer};
+use crate::transfer::{Buffer, TRANSFERS_MAX, Transfer};
 
 /// The operations `IOCB_CMD_PREAD` and `IOCB_CMD_PWRITE`.
 const READ: u16 = 0;

@@ -7,7 +7,7 @@
 //! | `portable` | The fallbacks for those operations, which need only POSIX |
 //! | `posix` | The operations that need no fallback, but have no safe wrapper |
 //! | `processor` | Processor instructions |
-//! | `transfers` | Reading and writing many sockets at once |
+//! | `transfer`, `transfers` | Reading and writing many sockets at once |
 //!
 //! The feature `portable` selects the fallbacks on Linux too. `make test-portable` runs the tests with it.
 
@@ -19,6 +19,7 @@ mod linux;
 mod portable;
 mod posix;
 mod processor;
+mod transfer;
 mod transfers;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -37,7 +38,8 @@ pub use system::{
     limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole, register_barrier, resident_memory,
     set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot, unanswered,
 };
-pub use transfers::{TRANSFERS_MAX, Transfer, Transfers};
+pub use transfer::{TRANSFERS_MAX, Transfer};
+pub use transfers::Transfers;
 
 /// The attempts of a TCP connection to reach its remote host that have had no response.
 #[derive(Clone, Copy, Debug)]

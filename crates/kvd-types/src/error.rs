@@ -209,7 +209,7 @@ pub enum Error {
 /// | `Wait` | `Local::retry`, in the wait queue | `Jobs::finish`, in the wait queue |
 /// | `Memory`, on a request thread | `Local::execute`, on a blocking thread | `Jobs::finish`, on a blocking thread |
 /// | `Memory`, on a blocking thread | `Account::bounded`, once memory is free | `Account::bounded`, once memory is free |
-/// | `UndeclaredKey` | `Engine::execute`, optimistically on a blocking thread | Nobody, because a job can read any key |
+/// | `UndeclaredKey` | `Engine::execute`, optimistically on a blocking thread | Not applicable, because a job can read any key |
 ///
 /// A request in the wait queue retries on its request thread, until it gets a blocking thread on which it may wait.
 ///

@@ -52,7 +52,7 @@ pub(crate) enum Pause<'s> {
     Proxy { is_late: bool },
 }
 
-/// What remains to be done for a request after `step`.
+/// The work that remains for a request after `step`.
 enum Rest<'r> {
     Nothing,
     /// The chunk has stalled. The request has either joined it, or is the next request again.

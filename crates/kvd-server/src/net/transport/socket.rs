@@ -55,7 +55,7 @@ impl Socket {
         self.try_read_with(|| Ok(())).is_ok()
     }
 
-    /// Tells the runtime that a read has just taken all input, which saves the read that would fail.
+    /// Resets the runtime's readiness after a read has taken all input, which saves the read that would fail.
     #[inline]
     pub(super) fn set_drained(&self) {
         // The runtime resets its readiness only for this error, and then returns it.

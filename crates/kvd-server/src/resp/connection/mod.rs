@@ -74,7 +74,7 @@ struct Connection<'s> {
     unanswered: usize,
 }
 
-/// What ends a connection's wait for input.
+/// The event that ends a connection's wait for input.
 enum Event {
     /// This many bytes have been read, or 0 if the client has closed its side.
     Input(usize),
