@@ -38,6 +38,9 @@ use super::timeouts::ConnectionTimer;
 /// The most output that the batch holds for one connection. Copying more would cost as much as the call that it saves.
 const HELD_BYTES_MAX: usize = 16 << 10;
 
+/// A read of this size can bring enough requests for a whole time slice, so the held responses are sent first.
+const LONG_READ_BYTES: usize = 8 << 10;
+
 /// The batch reads a socket after this many consecutive short reads. A single one may only be the end of a long request.
 const SHORT_READS_MIN: u8 = 2;
 
@@ -222,6 +225,9 @@ impl Endpoint {
         self.check_failure()?;
         let len = self.socket.try_read(buffer)?;
         self.note_read(len, space);
+        if len >= LONG_READ_BYTES {
+            batch::send_held();
+        }
         Ok(())
     }
 

@@ -176,6 +176,23 @@ fn a_held_response_does_not_wait_for_long_work() {
 }
 
 #[test]
+fn a_held_response_does_not_wait_for_the_requests_of_a_long_read() {
+    on_worker(async || {
+        let connection = connect(async |mut transport| {
+            poll_fn(|context| transport.poll_read_ready(context)).await?;
+            transport.write_all(b"response").await?;
+            assert!(transport.0.output_state.get() == OutputState::Held);
+
+            transport.read_exact(&mut vec![0; LONG_READ_BYTES]).await?;
+            assert!(transport.0.output_state.get() == OutputState::Empty);
+            Ok(())
+        });
+        (&connection.client).write_all(&[0; LONG_READ_BYTES]).unwrap();
+        connection.task.await.unwrap().unwrap();
+    });
+}
+
+#[test]
 fn a_remainder_is_charged_and_sent_while_the_protocol_waits_for_something_else() {
     on_worker(async || {
         let connection = connect(async |mut transport| {
