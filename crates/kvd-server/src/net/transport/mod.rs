@@ -35,7 +35,7 @@ use self::batch::{RECEIVED_BYTES_MAX, ReadSignal};
 pub(crate) use self::socket::Socket;
 use super::timeouts::ConnectionTimer;
 
-/// The most output that the batch holds for one connection. Copying more would cost as much as the call that it saves.
+/// The most output that the batch holds for one connection. Longer output is written directly, without a copy.
 const HELD_BYTES_MAX: usize = 16 << 10;
 
 /// A read of this size can bring enough requests for a whole time slice, so the held responses are sent first.
