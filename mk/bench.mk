@@ -99,8 +99,9 @@ bench-failover: has-unshare has-ip has-nft $(RELEASE_BUILD) #: Compare lost writ
 # kvd-trials needs these programs for its simulated machines, and for the comparison with etcd.
 bench_trial_programs := has-ip has-nft has-vde_switch has-wirefilter has-etcd
 
-bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with one of etcd; takes 15 minutes
-	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(RELEASE_BIN) $(ARGS)
+bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with one of etcd (ONLY=figures), and measure pools that reach followers (ONLY=pools, BASELINE=DIR); takes 18 minutes
+	$(if $(filter pools,$(ONLY)),,$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(RELEASE_BIN) $(ARGS))
+	$(if $(filter figures,$(ONLY)),,$(CARGO) run --release --locked -p kvd-trials -- pools --bin-dir $(RELEASE_BIN) $(addprefix --baseline=,$(BASELINE)))
 
 # kvd-trials runs these parts of bench-partitions. `costs` is all of bench/partitions.py, and any other name is a part of it.
 # ARGS is meant for that script, so it selects only `costs` by default.

@@ -126,7 +126,9 @@ impl Group {
     /// Runs a benchmark. If its `work` is a write to kvd, fails unless the revision advances, because a write that changes
     /// nothing is cheap. With partitions, the highest revision must advance.
     pub(crate) fn committing<T>(&self, system: System, work: Work, benchmark: impl FnOnce() -> T) -> anyhow::Result<T> {
-        if system != System::Kvd || !matches!(work, Work::Write | Work::WriteMany(_)) {
+        if system != System::Kvd
+            || !matches!(work, Work::Write | Work::WriteMany(_) | Work::MostlyRead | Work::Transaction)
+        {
             return Ok(benchmark());
         }
 

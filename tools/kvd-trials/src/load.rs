@@ -24,6 +24,12 @@ pub(crate) enum Work {
     Write,
     /// A linearizable read.
     Read,
+    /// A linearizable read on a connection that has written once.
+    ReadAfterWrite,
+    /// A read, or a write for one request in [`REQUESTS_PER_WRITE`].
+    MostlyRead,
+    /// An optimistic transaction that reads a key and writes it, as JuiceFS changes its metadata.
+    Transaction,
     /// A read from the member's local replica.
     ReadLocally,
     /// An atomic write of [`MANY`] keys.
@@ -41,6 +47,8 @@ pub(crate) enum Protocol {
 
 /// The number of keys in a multi-key request.
 pub(crate) const MANY: usize = 10;
+
+const REQUESTS_PER_WRITE: u32 = 20;
 
 const MISSING: &str = "a key that was set is missing";
 
@@ -123,8 +131,10 @@ impl LoadConnection {
                 let stream = TcpStream::connect((member, 6679)).await?;
                 stream.set_nodelay(true)?;
                 let mut connection = LoadConnection::Kvd(stream, Vec::new());
-                if work == Work::ReadLocally {
-                    connection.command(&["READONLY"]).await?;
+                match work {
+                    Work::ReadLocally => connection.command(&["READONLY"]).await?,
+                    Work::ReadAfterWrite => connection.command(&["SET", "opened", "1"]).await?,
+                    _ => {}
                 }
                 Ok(connection)
             }
@@ -133,23 +143,34 @@ impl LoadConnection {
 
     /// Sends a RESP command and waits for its reply.
     async fn command(&mut self, words: &[&str]) -> io::Result<()> {
+        self.pipeline(&[words]).await
+    }
+
+    /// Sends RESP commands in one write, and waits for their replies.
+    async fn pipeline(&mut self, commands: &[&[&str]]) -> io::Result<()> {
         let LoadConnection::Kvd(stream, buffer) = self else { unreachable!("this connection does not use RESP") };
         buffer.clear();
-        buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            buffer.extend(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+        for words in commands {
+            buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
+            for word in *words {
+                buffer.extend(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+            }
         }
         stream.write_all(buffer).await?;
 
         buffer.clear();
-        loop {
-            if stream.read_buf(buffer).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            if after_reply(buffer)?.is_some() {
-                return Ok(());
-            }
+        let mut answered_len = 0;
+        for _ in commands {
+            answered_len = loop {
+                if let Some(rest) = after_reply(&buffer[answered_len..])? {
+                    break buffer.len() - rest.len();
+                }
+                if stream.read_buf(buffer).await? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            };
         }
+        Ok(())
     }
 
     /// Sends one request. `keys` must have the length that `work` requires.
@@ -171,7 +192,14 @@ impl LoadConnection {
                 if items.iter().all(|item| item.found.is_some()) { Ok(()) } else { Err(io::Error::other(MISSING)) }
             }
             (connection, Work::Write) => connection.command(&["SET", key, value]).await,
-            (connection, Work::Read | Work::ReadLocally) => connection.command(&["GET", key]).await,
+            (connection, Work::Read | Work::ReadAfterWrite | Work::MostlyRead | Work::ReadLocally) => {
+                connection.command(&["GET", key]).await
+            }
+            (connection, Work::Transaction) => {
+                connection.command(&["WATCH", key]).await?;
+                connection.command(&["GET", key]).await?;
+                connection.pipeline(&[&["MULTI"], &["SET", key, value], &["EXEC"]]).await
+            }
             (connection, Work::WriteMany(_)) => {
                 connection
                     .command(&Vec::from_iter(["MSET"].into_iter().chain(names.flat_map(|key| [key, value]))))
@@ -253,6 +281,8 @@ pub(crate) fn run(
 
             let first = random.random_range(0..keys.len() / work.keys()) * work.keys();
             let keys: Vec<String> = keys[first..][..work.keys()].iter().copied().map(key).collect();
+            let work =
+                if work == Work::MostlyRead && random.random_ratio(1, REQUESTS_PER_WRITE) { Work::Write } else { work };
             while !is_over(ended) {
                 let attempt = async {
                     let mut connection = match idle_connection.take() {

@@ -1,6 +1,6 @@
 //! `kvd-trials` runs clusters on simulated machines, each with its own network, processes and files. `faults` injects faults
-//! under load and checks the results, `figures` compares a cluster with etcd, `partitions` measures how a partitioned store
-//! scales, and `upgrade` performs a rolling upgrade under load.
+//! under load and checks the results, `figures` compares a cluster with etcd, `pools` measures the cost of connections to
+//! followers, `partitions` measures how a partitioned store scales, and `upgrade` performs a rolling upgrade under load.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -12,7 +12,8 @@
 //! | `clients` | the load during a round, and the checks of its responses |
 //! | `preload`, `contents` | the data that every member must hold |
 //! | `settle` | waiting for full redundancy, and testing it |
-//! | `load`, `scaling` | benchmark clients, and the benchmarks of a partitioned store |
+//! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
+//! | `figures`, `pools`, `scaling` | the benchmarks |
 //! | `summary` | the file that records all runs |
 
 mod clients;
@@ -25,6 +26,7 @@ mod links;
 mod load;
 mod logs;
 mod nodes;
+mod pools;
 mod preload;
 mod round;
 mod scaling;
@@ -34,6 +36,7 @@ mod systems;
 mod time;
 mod trial;
 mod upgrade;
+mod usage;
 
 use std::process::ExitCode;
 
@@ -54,6 +57,8 @@ enum Command {
     Faults(trial::Options),
     /// Benchmark a cluster against etcd
     Figures(figures::Options),
+    /// Measure the CPU time of connections to followers
+    Pools(pools::Options),
     /// Measure how a partitioned store scales with the number of nodes
     Partitions(scaling::Options),
     /// Perform a rolling upgrade under load
@@ -90,6 +95,7 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         Command::Faults(options) => trial::run(network, &options),
         Command::Figures(options) => figures::run(network, &options),
+        Command::Pools(options) => pools::run(network, &options),
         Command::Partitions(options) => scaling::run(network, &options),
         Command::Upgrade(options) => upgrade::run(network, &options),
     };

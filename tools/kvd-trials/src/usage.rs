@@ -13,16 +13,16 @@ use crate::group::Group;
 use crate::time::pass;
 
 /// The CPU usage during an interval.
-pub(super) struct CpuUsage {
-    pub(super) time: Range<Instant>,
+pub(crate) struct CpuUsage {
+    pub(crate) time: Range<Instant>,
     /// The usage of each node, in percent of a core.
-    pub(super) percents: Vec<f64>,
+    pub(crate) percents: Vec<f64>,
     /// The usage of the load generator, in percent of a core.
-    pub(super) generator_percent: f64,
+    pub(crate) generator_percent: f64,
 }
 
 impl CpuUsage {
-    pub(super) fn during(group: &Group, duration: Duration) -> anyhow::Result<CpuUsage> {
+    pub(crate) fn during(group: &Group, duration: Duration) -> anyhow::Result<CpuUsage> {
         let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
         processes.push("/proc/self".into());
         let read = || processes.iter().map(|process| run_ns(process)).collect::<anyhow::Result<Vec<_>>>();
@@ -43,11 +43,11 @@ impl CpuUsage {
     }
 
     /// Returns the total usage of all nodes, in percent of a core.
-    pub(super) fn percent(&self) -> f64 {
+    pub(crate) fn percent(&self) -> f64 {
         self.percents.iter().sum()
     }
 
-    pub(super) fn percent_of_a_node(&self) -> f64 {
+    pub(crate) fn percent_of_a_node(&self) -> f64 {
         self.percent() / self.percents.len() as f64
     }
 }
@@ -80,23 +80,23 @@ fn first_number(text: &str) -> anyhow::Result<u64> {
 }
 
 /// Returns the total CPU ticks and the steal ticks from `/proc/stat`.
-pub(super) fn ticks() -> anyhow::Result<[u64; 2]> {
+pub(crate) fn ticks() -> anyhow::Result<[u64; 2]> {
     let stat = fs::read_to_string("/proc/stat")?;
     let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).map(first_number).collect::<anyhow::Result<_>>()?;
     Ok([ticks.iter().sum(), ticks[7]])
 }
 
 /// Returns the percentage of CPU time that the hypervisor stole between two readings of [`ticks`].
-pub(super) fn stolen_percent(before: [u64; 2], after: [u64; 2]) -> f64 {
+pub(crate) fn stolen_percent(before: [u64; 2], after: [u64; 2]) -> f64 {
     100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64
 }
 
-pub(super) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
+pub(crate) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
     let status = fs::read_to_string(process(machine)?.join("status"))?;
     Ok(1_024 * first_number(status.split_once("VmRSS:").context("the process status has no VmRSS")?.1)?)
 }
 
 /// Returns the disk usage of the data directory, including preallocated blocks.
-pub(super) fn disk_bytes(machine: &Machine) -> anyhow::Result<u64> {
+pub(crate) fn disk_bytes(machine: &Machine) -> anyhow::Result<u64> {
     first_number(&machine.run("du --summarize --block-size=1 /var/lib/kvd"))
 }

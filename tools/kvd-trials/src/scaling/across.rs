@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{stolen_percent, ticks};
 use crate::figures::median;
 use crate::load::{self, MANY, Protocol, Work};
 use crate::settle::SETTLE;
 use crate::systems::System;
 use crate::time::{pass, until};
+use crate::usage::{stolen_percent, ticks};
 
 const NODES: usize = 3;
 

@@ -6,8 +6,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::store::{self, Store};
-use super::{Plan, by_doubling, usage};
+use super::{Plan, by_doubling};
 use crate::time::pass;
+use crate::usage;
 
 const VALUE_BYTES: usize = 1_000;
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{self, CpuUsage};
+use crate::usage::{self, CpuUsage};
 
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.begin(plan.empty_partitions, "", "")?;

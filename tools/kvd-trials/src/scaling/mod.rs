@@ -8,7 +8,6 @@
 //! | `empty` | the resource usage of an empty node |
 //! | `across` | cross-partition requests and their effect on other requests |
 //! | `store` | starting, growing and filling the cluster |
-//! | `usage` | measuring CPU, memory and disk usage |
 
 mod across;
 mod capacity;
@@ -16,7 +15,6 @@ mod empty;
 mod moving;
 mod store;
 mod throughput;
-mod usage;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{CpuUsage, stolen_percent, ticks};
 use crate::load::{self, Load, Work};
 use crate::systems::System;
 use crate::time::pass;
+use crate::usage::{CpuUsage, stolen_percent, ticks};
 
 /// The number of nodes before the move. Each of them holds all keys.
 pub(super) const NODES: usize = 3;

@@ -10,12 +10,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::store::Store;
-use super::usage::CpuUsage;
 use super::{Plan, by_doubling};
 use crate::figures::median;
 use crate::load::{self, Target, Work};
 use crate::systems::System;
 use crate::time::pass;
+use crate::usage::CpuUsage;
 
 const KEYS: u64 = 12_000;
 
