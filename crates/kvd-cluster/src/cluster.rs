@@ -17,7 +17,7 @@ use tracing::warn;
 use crate::log::Log;
 use crate::net::peers::Peers;
 use crate::net::transfer::{Download, Uploads};
-use crate::protocol::control::Peer;
+use crate::protocol::control::{FORWARDING_LEVEL, Peer};
 use crate::protocol::halt::Halt;
 use crate::protocol::types::Types;
 use crate::raft::applier::LogApplier;
@@ -118,6 +118,16 @@ impl Cluster {
     /// Returns the unique ID of this member's current leadership period, or `None` on a follower.
     pub fn leadership_id(&self) -> Option<u64> {
         self.applier.current_leadership().map(|leadership| leadership.number)
+    }
+
+    /// Returns the term of this member's current leadership, or `None` on a follower.
+    pub fn leadership_term(&self) -> Option<u64> {
+        self.applier.current_leadership().map(|leadership| leadership.term)
+    }
+
+    /// Returns whether all members understand the term in a forwarded request.
+    pub fn supports_forwarded_terms(&self) -> bool {
+        self.applier.level() >= FORWARDING_LEVEL
     }
 
     /// Returns whether this partition is idle and healthy, so that it needs no Raft heartbeats.

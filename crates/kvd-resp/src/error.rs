@@ -27,6 +27,7 @@ const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemo
 
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub const LOADING: &str = "LOADING kvd is loading the dataset in memory";
+pub const NO_LEADER: &str = "CLUSTERDOWN the cluster currently has no leader, so nothing was done; try again";
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
 pub const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
@@ -152,6 +153,7 @@ pub fn refusal(error: &Error) -> RespError {
         Error::NotANumber => NOT_A_FLOAT.into(),
         Error::Overflow => OVERFLOW.into(),
         Error::LimitExceeded(LimitExceeded { limit: Limit::ValueBytes, .. }) => TOO_LONG.into(),
+        Error::NotLeader => NO_LEADER.into(),
         Error::MemoryFull { .. } => OUT_OF_MEMORY.into(),
         Error::NeverFits { .. } => format!("OOM {error}").into(),
         Error::DiskFull { .. } | Error::Shortage | Error::JournalFailed | Error::OutcomeUnknown => {

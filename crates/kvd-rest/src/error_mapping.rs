@@ -88,6 +88,7 @@ impl ResponseBuilder {
             Error::ReadOnly(_) => Problem::new(super::code::READ_ONLY, detail),
             Error::JournalFailed => Problem::new(JOURNAL_FAILED, detail),
             Error::OutcomeUnknown => Problem::new(OUTCOME_UNKNOWN, detail),
+            Error::NotLeader => Problem::no_leader(),
             Error::Closed | Error::Abandoned => Problem::new(CLOSED, detail),
         }
     }

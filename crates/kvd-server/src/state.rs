@@ -13,7 +13,8 @@ use kvd_rest::problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
 use kvd_store::{
-    Allowance, Auth, AuthCache, BUFFERS, Backend, CLIENTS, ClientAddresses, Member, Store, StoreError, locked,
+    Allowance, Auth, AuthCache, BUFFERS, Backend, CLIENTS, ClientAddresses, Member, Store, StoreError, expects_cluster,
+    locked,
 };
 use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
@@ -38,6 +39,8 @@ pub(crate) struct ServerState {
     pub(crate) backend: SetOnce<Backend>,
     /// A human-readable description of the loading progress.
     progress: Mutex<String>,
+    /// Whether the server has a cluster secret. Only its data can show that it really is a member.
+    expects_cluster: bool,
     /// The configuration at startup. Reloads do not change it.
     pub(crate) config: Config,
     /// The settings as `GET /v1/admin/settings` lists them. Reloads update them.
@@ -125,6 +128,7 @@ impl ServerState {
         Ok(ServerState {
             backend: SetOnce::new(),
             progress: Mutex::new("the store is still loading".to_owned()),
+            expects_cluster: expects_cluster(config),
             config: config.clone(),
             listed_settings: Mutex::new(config.listed_settings.clone()),
             auth: Auth::new(&hosts(&listen_hosts, tls.as_ref()), config)?,
@@ -165,6 +169,11 @@ impl ServerState {
     #[inline]
     pub(crate) fn member(&self) -> Option<&Arc<Member>> {
         self.backend.get()?.member()
+    }
+
+    /// Returns whether this server is loading the store of a cluster member.
+    pub(crate) fn is_loading_member(&self) -> bool {
+        self.expects_cluster && self.backend.get().is_none()
     }
 
     /// Returns the error for a request that arrives while the server is loading.

@@ -67,7 +67,6 @@ pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, S
 pub use self::damage::explain_damage;
 pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data, secret_file};
 pub use self::error::StoreError;
-pub use self::error::render::NO_LEADER;
 pub use self::file_changes::{Changed, FileChanges};
 pub use self::local::export::Chunk;
 pub use self::local::optimistic::Optimistic;
@@ -94,6 +93,7 @@ pub use self::replicated::bootstrap::{init_cluster, recover_cluster};
 pub use self::replicated::cluster_secret::links as cluster_links;
 pub use self::replicated::departure::End;
 pub use self::replicated::formation::probe;
+pub use self::replicated::forwarding::Destination;
 pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
 pub use self::replicated::rejoin::{is_rejoining, may_succeed_later, resume_rejoin};
 pub use self::replicated::transfer::Admission;

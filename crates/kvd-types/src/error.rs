@@ -166,6 +166,9 @@ pub enum Error {
          taken effect; check before you retry"
     )]
     OutcomeUnknown,
+    /// The leader of a cluster is transferring its leadership, and makes no more commits. The command can run on the next leader.
+    #[error("the cluster's leader is changing; nothing was changed; try again")]
+    NotLeader,
     /// The write targets a database other than 0, and some cluster member may support only database 0.
     #[error(
         "databases 1 to 15 accept writes only once every member of the cluster runs a version that supports them; \
@@ -283,6 +286,7 @@ impl Error {
             Error::Invalid(_) => "invalid-operation",
             Error::JournalFailed => "journal-failed",
             Error::OutcomeUnknown => "outcome-unknown",
+            Error::NotLeader => "no-leader",
             Error::Closed | Error::Abandoned => "closed",
         }
     }
@@ -302,6 +306,13 @@ impl Error {
                 | Error::DiskFull { .. }
                 | Error::Shortage
                 | Error::JournalFailed
+                | Error::NotLeader
         )
+    }
+
+    /// Returns whether the command has yet to run, later or elsewhere. The later commands of a pipeline must wait for it.
+    #[inline]
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, Error::Deferred(_) | Error::NotLeader)
     }
 }

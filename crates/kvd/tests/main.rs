@@ -10,6 +10,7 @@ mod disk_errors;
 mod disk_usage;
 mod durability;
 mod forming;
+mod forwarding;
 mod injected_bugs;
 mod late_network;
 mod member_data;

@@ -102,6 +102,10 @@ pub struct Client {
     /// The text with which a former leader can hand a Redis connection back. `None` if an older member sent this.
     #[n(3)]
     pub marker: Option<String>,
+    /// The sender's term. The client's writes must not start in a later one. `None` until all members
+    /// [support](crate::Cluster::supports_forwarded_terms) it.
+    #[n(4)]
+    pub term: Option<u64>,
 }
 
 impl Client {

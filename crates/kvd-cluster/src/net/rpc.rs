@@ -67,6 +67,8 @@ impl RpcPool {
         Box::pin(async move {
             let stream =
                 timeout(CONNECT_TIMEOUT, self.links.connect_with_keepalive(address, &Purpose::Calls)).await??;
+            // The kernel must not keep sending the calls of a closed connection, because their callers have given up.
+            stream.get_ref().0.set_zero_linger()?;
             Ok(RpcConnection::start(stream, Flush::AtOnce))
         })
     }

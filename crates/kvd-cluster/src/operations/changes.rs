@@ -33,7 +33,7 @@ impl Cluster {
                 None => Err(ClusterError::NotLeader),
                 Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
                 Some((id, leader)) => {
-                    let request = PeerRequest::Tokens(tokens);
+                    let request = PeerRequest::Tokens(tokens, Some(self.term()));
                     match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
                         Ok(ResponseBody::Done) => Ok(()),
                         Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),

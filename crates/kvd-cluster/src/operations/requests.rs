@@ -109,7 +109,11 @@ impl Cluster {
                 Ok(id) => ResponseBody::Named(AllocatedId { id, epoch: self.engine().epoch().0 }),
                 Err(error) => self.redirect(&error)?,
             },
-            PeerRequest::Tokens(tokens) => match Box::pin(self.commit_tokens(tokens)).await {
+            // The sender may have given up, and a later change may have succeeded since.
+            PeerRequest::Tokens(_, Some(term)) if term < self.term() => {
+                return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
+            }
+            PeerRequest::Tokens(tokens, _) => match Box::pin(self.commit_tokens(tokens)).await {
                 Ok(()) => ResponseBody::Done,
                 Err(error) => self.redirect(&error)?,
             },

@@ -56,9 +56,9 @@ pub(crate) enum ControlEntry {
 }
 
 /// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints,
-/// 6 collections, 7 sharing between partitions, 8 access modes and 9 deltas. A level's new entry types are written only once
-/// all members support it, and older members cannot join from then on.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 10 } else { 9 };
+/// 6 collections, 7 sharing between partitions, 8 access modes, 9 deltas and 10 terms in forwarded requests. A level's new entry
+/// types are written only once all members support it, and older members cannot join from then on.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 11 } else { 10 };
 
 /// The feature level that adds replicated tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
@@ -83,6 +83,9 @@ pub(crate) const ACCESS_LEVEL: u32 = 8;
 
 /// The feature level that adds deltas of strings to the log.
 pub(crate) const DELTAS_LEVEL: u32 = 9;
+
+/// The feature level at which forwarded requests carry their term, and a leader returns those that it has not executed.
+pub(crate) const FORWARDING_LEVEL: u32 = 10;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;

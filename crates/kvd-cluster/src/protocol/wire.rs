@@ -41,9 +41,9 @@ pub(crate) enum PeerRequest {
     /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
     #[n(7)]
     Enter(#[n(0)] Enter),
-    /// Asks the leader to replicate token changes.
+    /// Asks the leader to replicate token changes, unless it leads in a later term than this one. Older members send no term.
     #[n(8)]
-    Tokens(#[n(0)] Tokens),
+    Tokens(#[n(0)] Tokens, #[n(1)] Option<u64>),
     /// Requests the latest term in which the member has voted. See `reads`.
     #[n(9)]
     Word,

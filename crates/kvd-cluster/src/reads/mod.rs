@@ -21,6 +21,7 @@ mod coalescer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -78,6 +79,8 @@ struct ReadIndexClient {
     member: Arc<ReadContext>,
     kind: Kind,
     others: Mutex<Others>,
+    /// The latest read index that this member has not reached in time. Until it has, further reads fail without waiting.
+    missed_index: AtomicU64,
 }
 
 #[derive(Default)]
@@ -94,7 +97,8 @@ impl Reads {
     pub(crate) fn start(member: &Arc<ReadContext>, number: usize) -> Reads {
         let member = Arc::clone(member);
         let kind = Kind::Reads(number);
-        let client = Arc::new(ReadIndexClient { member, kind, others: Mutex::default() });
+        let client =
+            Arc::new(ReadIndexClient { member, kind, others: Mutex::default(), missed_index: AtomicU64::new(0) });
         let coalesce = |request: fn(Arc<ReadIndexClient>) -> PendingOutcome| {
             let client = Arc::clone(&client);
             RequestCoalescer::start(move || request(Arc::clone(&client)))
@@ -267,6 +271,12 @@ impl ReadIndexClient {
     async fn catch_up(self: Arc<ReadIndexClient>) -> Outcome {
         let ReadContext { engine, applier, log, peers, timeout, .. } = &*self.member;
         let (id, leader) = self.member.leader().ok_or(ClusterError::NotLeader)?;
+        let far_behind = || ClusterError::Members("this member is far behind the leader".to_owned());
+        // Relaxed: only the coalescer's task uses the index.
+        if applier.last_applied().index < self.missed_index.load(Ordering::Relaxed) {
+            return Err(far_behind());
+        }
+
         let request = PeerRequest::ReadIndex(TermReport { member: log.id(), term: log.term() });
         let ReadIndex { revision, now_ms, index } =
             match peers.request((id, &leader), self.kind, &request, *timeout).await {
@@ -288,8 +298,11 @@ impl ReadIndexClient {
                 }
             }
         };
-        let in_time = tokio::time::timeout(*timeout, has_all).await;
-        in_time.map_err(|_| ClusterError::Members("this member is far behind the leader".to_owned()))
+        if tokio::time::timeout(*timeout, has_all).await.is_err() {
+            self.missed_index.store(index, Ordering::Relaxed); // Relaxed: as above
+            return Err(far_behind());
+        }
+        Ok(())
     }
 }
 

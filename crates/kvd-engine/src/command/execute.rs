@@ -54,7 +54,7 @@ impl Engine {
     /// is not visible, gets, peeks and multi-gets read the newest commit, so the client reads its own writes. Listings
     /// do not.
     ///
-    /// If a command's result is [`Error::Deferred`], the later commands are not executed and get no result.
+    /// If a command [is postponed](Error::is_postponed), the later commands are not executed and get no result.
     pub fn execute_batch(
         &self,
         worker: &mut Worker,
@@ -102,9 +102,9 @@ impl Engine {
                 };
 
                 worker.trash.submit_if_large();
-                let is_deferred = matches!(result, Err(Error::Deferred(_)));
+                let is_postponed = result.as_ref().is_err_and(Error::is_postponed);
                 answer(result, worker.position);
-                if is_deferred {
+                if is_postponed {
                     break 'all;
                 }
                 at += 1;
@@ -130,7 +130,7 @@ fn counted<T>(
 ) -> Result<T, Error> {
     worker.position = Position::NONE;
     let result = run(worker);
-    if result.as_ref().is_err_and(|error| !matches!(error, Error::Deferred(_))) {
+    if result.as_ref().is_err_and(|error| !error.is_postponed()) {
         worker.counters.rejected(command);
     }
     result

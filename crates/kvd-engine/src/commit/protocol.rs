@@ -206,7 +206,8 @@ fn attempt(
             Err(CommitAbort::Expired(keys)) => return Ok(Outcome::Expired(keys)),
             Err(CommitAbort::Rejected(error)) => {
                 // These errors reveal no data, and must not wait for commits that will never become visible.
-                let reveals_no_data = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
+                let reveals_no_data =
+                    matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown | Error::NotLeader);
                 if !reveals_no_data && !failpoint!(RefusedAtOnce) {
                     // The error may depend on commits that are not visible yet, so the response waits for the newest
                     // revision as of now.

@@ -71,6 +71,9 @@ pub(crate) struct Sequencer {
     /// Whether the store is a follower that only accepts commits through [`Engine::apply`](crate::Engine::apply).
     /// Written under the sequencer lock.
     follows: AtomicBool,
+    /// Whether the store's own commits fail with [`Error::NotLeader`](kvd_types::Error::NotLeader). Written under the sequencer
+    /// lock.
+    refuses_commits: AtomicBool,
     /// The leadership epoch: the number of times that commits were discarded. Written under the sequencer lock.
     leadership_epoch: AtomicU64,
     /// The revision up to which the history of deleted keys is dropped. It only decreases when commits are discarded.
@@ -142,6 +145,7 @@ impl Sequencer {
             visibility,
             history,
             follows: AtomicBool::new(false),
+            refuses_commits: AtomicBool::new(false),
             leadership_epoch: AtomicU64::new(0),
             forgotten: AtomicU64::new(0),
             transactions_max,

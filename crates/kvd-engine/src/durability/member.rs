@@ -83,6 +83,23 @@ impl Engine {
         self.parts().sequencer.lead();
     }
 
+    /// Makes this store's own commits fail with [`NotLeader`](kvd_types::Error::NotLeader), so that the earlier ones can all be
+    /// replicated before a transfer of the leadership. This lasts until [`accept_commits`](Engine::accept_commits), or until the
+    /// store becomes the leader again.
+    pub fn refuse_commits(&self) {
+        self.parts().sequencer.refuse_commits();
+    }
+
+    /// Undoes [`refuse_commits`](Engine::refuse_commits) if the store is still the leader.
+    pub fn accept_commits(&self) {
+        self.parts().sequencer.accept_commits();
+    }
+
+    #[inline]
+    pub fn refuses_commits(&self) -> bool {
+        self.parts().sequencer.refuses_commits()
+    }
+
     /// Sets whether this store's own commits may change databases 1 to 15, which is allowed by default. A rejected
     /// commit fails with [`OlderMember`](kvd_types::Error::OlderMember).
     pub fn allow_databases(&self, is_allowed: bool) {

@@ -22,13 +22,24 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_forwarded: bool,
     /// The text with which the connection can be handed back to that member.
     pub(crate) marker: Option<String>,
+    /// The term in which that member opened the connection, once all members support terms. That member then also takes back
+    /// the requests and the transaction that this one has not executed.
+    pub(crate) term: Option<u64>,
 }
 
 impl ConnectionInfo {
     pub(crate) fn new(stream: &Stream) -> io::Result<ConnectionInfo> {
         let (address, local) = stream.transport().addresses()?.unzip();
         let is_tls = address.map(|_| matches!(stream, Stream::Tls(_)));
-        Ok(ConnectionInfo { address, local, names: client_names(stream), is_tls, is_forwarded: false, marker: None })
+        Ok(ConnectionInfo {
+            address,
+            local,
+            names: client_names(stream),
+            is_tls,
+            is_forwarded: false,
+            marker: None,
+            term: None,
+        })
     }
 
     /// Describes a client whose connection another member proxies over `stream`.
@@ -41,12 +52,13 @@ impl ConnectionInfo {
             is_tls: client.is_tls,
             is_forwarded: true,
             marker: client.marker,
+            term: client.term,
         })
     }
 
     /// Returns the description of this client that is sent to another member.
     pub(crate) fn client(&self) -> Client {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        Client { address, names: self.names.clone(), is_tls: self.is_tls, marker: None }
+        Client { address, names: self.names.clone(), is_tls: self.is_tls, ..Client::default() }
     }
 }

@@ -8,7 +8,9 @@ use std::io;
 use std::os::fd::{AsFd, RawFd};
 use std::time::Duration;
 
+use kvd_cluster::Outgoing;
 use socket2::{SockRef, TcpKeepalive};
+use tracing::debug;
 
 /// Closes an idle connection two minutes after the last response of its remote host.
 const KEEPALIVE: TcpKeepalive =
@@ -30,4 +32,12 @@ pub(crate) fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
 pub(crate) fn has_vanished(socket: RawFd) -> bool {
     kvd_platform::unanswered(socket)
         .is_some_and(|unanswered| unanswered.attempts >= ATTEMPTS_MIN && unanswered.silence >= SILENCE_MAX)
+}
+
+/// Makes the kernel discard the requests that have not reached a lost leader, when the connection is closed. It would otherwise
+/// keep sending them for minutes, and they could arrive after the client's next write.
+pub(crate) fn abandon(stream: &Outgoing) {
+    if let Err(error) = stream.get_ref().0.set_zero_linger() {
+        debug!(%error, "cannot reset the connection to the leader");
+    }
 }

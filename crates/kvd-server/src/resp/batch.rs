@@ -58,6 +58,9 @@ pub(crate) async fn run(
     let mut wait = None;
     let count = execute(&mut session, store, batch, plans, &mut wait).await;
     let len = session.output.len();
+    if session.is_withdrawn {
+        return None;
+    }
     if claims::is_refused() || !batch.may_write && (count == 1 || batch.watched.is_some()) && !claims::claim(len) {
         return None;
     }
@@ -114,7 +117,8 @@ fn with_subscriber_counts(batch: &RespBatch, response: Bytes, counts: &Subscribe
 }
 
 /// Executes the requests, and returns how many ran. Stops when the output is full, when the budget refuses a request, after an
-/// unknown outcome, or before a script that this server has not cached.
+/// unknown outcome, or before a script that this server has not cached. Also stops when the leadership moves, and withdraws the
+/// batch if nothing has run.
 ///
 /// Sets `wait` if a blocking command has found nothing.
 async fn execute(
@@ -174,7 +178,14 @@ async fn execute(
         pipeline.rest = count..count + 1;
         pipeline.planned = plans.get(count).cloned();
         // Only WAIT blocks here. It names no key, so the batch holds no latch.
-        let mut blocked = if let Pause::Blocked(blocked) = pipeline.run(session).await { Some(blocked) } else { None };
+        let mut blocked = match pipeline.run(session).await {
+            Pause::Blocked(blocked) => Some(blocked),
+            Pause::Proxy { .. } => {
+                session.is_withdrawn = count == 0;
+                break;
+            }
+            Pause::Done | Pause::Full => None,
+        };
         while let Some(Blocked { waiting, .. }) = blocked {
             blocked = waiting.await(session).await;
         }

@@ -171,7 +171,9 @@ impl<'r> Chunk<'r> {
             execute::run(session, command, self.kinds.remove(0)).await;
 
             self.is_stalled = false;
-            self.run(session);
+            if !session.is_withdrawn {
+                self.run(session);
+            }
         }
         !self.is_stalled
     }
@@ -219,7 +221,7 @@ fn write_collection(output: &mut Output, collection: &Collection) {
     if collection.kind() == Kind::PagedString { output.pages(collection) } else { output.error(WRONG_TYPE) }
 }
 
-/// Executes commands and writes their responses, up to the first command that is deferred.
+/// Executes commands and writes their responses, up to the first command that is postponed.
 fn run_commands(
     session: &mut Session<'_>,
     store: &Store,
@@ -233,8 +235,10 @@ fn run_commands(
     let principal = Rc::clone(&session.login.principal);
 
     let executed = store.execute_each(&principal, commands, session.receipt.position, |result, position| {
-        if let Err(Error::Deferred(deferral)) = result {
-            deferred = Some(deferral);
+        if let Err(error) = &result
+            && error.is_postponed()
+        {
+            deferred = Some(if let Error::Deferred(deferral) = error { *deferral } else { Deferral::Wait });
             return;
         }
         if let Some(command) = tracked.next()

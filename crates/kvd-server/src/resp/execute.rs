@@ -123,7 +123,8 @@ async fn write_large(session: &mut Session<'_>, write: impl FnOnce(&mut Output) 
     }
 }
 
-/// Executes one command. Returns its result, its position and the time for its reply, or writes an error and returns `None`.
+/// Executes one command. Returns its result, its position and the time for its reply, or `None` if it has
+/// written an error or has withdrawn the request.
 pub(crate) async fn execute(
     session: &mut Session<'_>,
     command: Runnable<'_>,
@@ -191,6 +192,7 @@ async fn execute_within_budget(
         }
         // The sender of a forwarded batch waits for memory and then sends the request again.
         Err(_) if claims::is_refused() => None,
+        Err(error) if session.withdraw_after(&error) => None,
         Err(error) => {
             session.write_error(&error);
             None

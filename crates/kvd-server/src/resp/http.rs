@@ -8,12 +8,12 @@ use bytes::Bytes;
 use kvd_engine::Position;
 use kvd_redis::{CommandSpec, Flags, Group};
 use kvd_resp::encode::Output;
-use kvd_resp::error::{RespError, exec_abort, is_unknown_outcome};
+use kvd_resp::error::{NO_LEADER, RespError, exec_abort, is_unknown_outcome};
 use kvd_resp::parse::{Request, Requests};
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::{InvalidCommand, Outcome, RedisRequest, ReplyEncoder, Shape};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::{Account, Charge, NO_LEADER, Principal};
+use kvd_store::{Account, Charge, Principal};
 
 use super::pipeline::{Pause, Pipeline};
 use super::service::{SHORT_READ_BYTES, Service};
@@ -201,6 +201,7 @@ impl<'s> Execution<'s, '_> {
                 Pause::Done => return Ok(()),
                 Pause::Full => {}
                 Pause::Blocked(blocked) => self.wait(blocked).await,
+                Pause::Proxy { .. } if self.pipeline.rest.start == 0 => return Err(Problem::no_leader()),
                 Pause::Proxy { .. } => self.stopped = Some(NO_LEADER),
             }
             if let Some(error) = self.stopped {

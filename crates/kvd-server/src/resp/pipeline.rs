@@ -115,7 +115,7 @@ impl<'r> Pipeline<'r> {
                 }
             }
 
-            while !self.rest.is_empty() && !session.should_close {
+            while !self.rest.is_empty() && !session.should_close && !session.is_withdrawn {
                 if session.is_output_full() {
                     return Pause::Full;
                 }
@@ -176,6 +176,9 @@ impl<'r> Pipeline<'r> {
                 }
             }
 
+            if session.is_withdrawn {
+                return self.withdraw(session);
+            }
             if self.chunk.run(session) {
                 break;
             }
@@ -187,6 +190,16 @@ impl<'r> Pipeline<'r> {
         self.lap(session);
         session.record_activity();
         Pause::Done
+    }
+
+    /// Makes a withdrawn request the next one again, together with those that waited behind it in the chunk.
+    #[cold]
+    fn withdraw<'s>(&mut self, session: &mut Session<'s>) -> Pause<'s> {
+        self.rest.start = self.unexecuted().start - 1;
+        self.chunk = Chunk::new(self.requests.len());
+        session.is_withdrawn = false;
+        session.replies.restore_skip();
+        Pause::Proxy { is_late: false }
     }
 
     /// Returns the indexes of the requests that have not run. No request may be pending in a partition.

@@ -14,7 +14,6 @@ use super::forward;
 use super::forward::parts::Pending;
 use super::session::Session;
 use super::session::blocked::Blocked;
-use super::session::login::client_credentials;
 use super::session::pushes::Screened;
 use super::stopwatch::Stopwatch;
 
@@ -59,6 +58,11 @@ pub(crate) async fn route<'s, 'r>(
     let request = request.in_database(session.database);
     let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());
     let is_queued = spec.is_some_and(|spec| session.queue.is_some() && !spec.flags.has(Flags::NOW));
+    // A transaction that began on a former leader, or while this member was loading, continues on the leader.
+    if is_queued && session.is_follower {
+        return Next::Proxy { is_late: false };
+    }
+
     // Without a plan, the request loop queues the request or reports its error.
     // It also plans a large request off this thread, if that request will run here in any case.
     let runs_here = !session.is_follower && !session.is_relaxed && session.store.is_some_and(Store::has_keys);
@@ -80,6 +84,14 @@ pub(crate) async fn route<'s, 'r>(
         if let Some(store) = session.store.filter(|store| needs_clock(store, plan, session.database)) {
             session.wait(async |_| store.wait_for_clock().await).await;
         }
+    }
+
+    if let Some((_, plan)) = &plan
+        && session.is_proxied()
+        && !may_route(session, plan).await
+    {
+        session.should_close = true;
+        return Next::Handled(None);
     }
 
     let destination = match &plan {
@@ -138,6 +150,17 @@ pub(crate) async fn route<'s, 'r>(
     Next::Handled(None)
 }
 
+/// Returns whether a request of a proxied connection may go to the partitions. After a stall, the proxying node may have given up
+/// the connection, and its client may have written again. Only a quorum of the node group can rule that out.
+async fn may_route(session: &mut Session<'_>, plan: &Plan<'_>) -> bool {
+    let Some(store) = session.store.filter(|store| !store.has_keys()) else { return true };
+    let may_write = matches!(plan, Plan::Action(Action::Exec)) || access_of(plan, session.database).writes();
+    if may_write && !session.has_read_index {
+        session.has_read_index = session.wait(async |_| store.confirm_leadership().await).await;
+    }
+    !may_write || session.has_read_index
+}
+
 /// Returns whether a request must wait because it may depend on the TTL clock, which is currently stopped.
 pub(crate) fn needs_clock(store: &Store, plan: &Plan<'_>, database: Database) -> bool {
     store.is_clock_paused()
@@ -149,14 +172,11 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
     let reads_locally = !session.is_follower || session.receipt.reads.is_local();
     match plan {
         _ if session.needs_auth(spec) => true,
+        Plan::Action(Action::Ping(_)) => true,
+        _ if session.has_upstream => session.has_read_index && access_of(plan, session.database).is_key_read(),
         // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
         Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {
-            let credentials = client_credentials(*credentials);
-            let address = session.client.entry.address;
-            let now = session.now();
-            session.service.worker.auth.read(|authenticator| {
-                !authenticator.requires_auth() || authenticator.find(&credentials, address, now).is_some()
-            })
+            session.knows(*credentials)
         }
         // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
         Plan::Action(Action::Tracking(Tracking::On(_))) => !session.is_follower,

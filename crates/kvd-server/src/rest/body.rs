@@ -28,6 +28,18 @@ pub(crate) enum RequestBody {
     /// A small body that has arrived with its head. It is empty once it has been read.
     Complete(Bytes),
     Incoming(Incoming),
+    /// A body that has been read. A cluster member keeps it, because the request may have to run on the next leader.
+    Kept(Bytes),
+}
+
+impl RequestBody {
+    /// Makes a kept body readable again, and charges it to `account`.
+    pub(super) fn rewind(self, account: &Arc<Account>) -> RequestBody {
+        match self {
+            RequestBody::Kept(bytes) => RequestBody::Complete(account.track(bytes)),
+            unread => unread,
+        }
+    }
 }
 
 impl Body for RequestBody {
@@ -39,6 +51,7 @@ impl Body for RequestBody {
             RequestBody::Complete(bytes) if bytes.is_empty() => Poll::Ready(None),
             RequestBody::Complete(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             RequestBody::Incoming(incoming) => Pin::new(incoming).poll_frame(context),
+            RequestBody::Kept(_) => Poll::Ready(None),
         }
     }
 
@@ -46,6 +59,7 @@ impl Body for RequestBody {
         match self {
             RequestBody::Complete(bytes) => bytes.is_empty(),
             RequestBody::Incoming(incoming) => incoming.is_end_stream(),
+            RequestBody::Kept(_) => true,
         }
     }
 
@@ -53,6 +67,7 @@ impl Body for RequestBody {
         match self {
             RequestBody::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
             RequestBody::Incoming(incoming) => incoming.size_hint(),
+            RequestBody::Kept(_) => SizeHint::with_exact(0),
         }
     }
 }

@@ -5,11 +5,10 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
 use hyper::client::conn::http1::SendRequest;
-use kvd_cluster::Peer;
 use kvd_rest::authorization;
 use kvd_rest::plain_get::Reader;
 use kvd_rest::problem::Problem;
-use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
+use kvd_store::{AuthenticatedUser, Authenticator, Destination, Principal, constant_time_eq};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -18,7 +17,7 @@ use crate::net::connection_info::ConnectionInfo;
 use crate::net::timeouts::ConnectionTimer;
 
 /// The leader and a connection to it.
-pub(crate) type LeaderConnection = (Peer, LeaderSender);
+pub(crate) type LeaderConnection = (Destination, LeaderSender);
 
 /// The sending side of a connection to the leader.
 pub(crate) struct LeaderSender {

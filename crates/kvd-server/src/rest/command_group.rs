@@ -75,7 +75,10 @@ impl<'a> CommandGroup<'a> {
             Some(member) if !first.head.method.is_safe() => Some(member.try_admit()?),
             _ => None,
         };
-        if store.member().is_some_and(|member| member.leader() != Leader::Local) {
+        if store
+            .member()
+            .is_some_and(|member| member.leader() != Leader::Local || member.leads_after(turn.client.info.term))
+        {
             return None;
         }
 
@@ -112,8 +115,8 @@ impl<'a> CommandGroup<'a> {
             let end = count + commands.len();
             let executed =
                 self.turn.store.execute_each(&self.principal, commands, self.receipt.position, |result, position| {
-                    // A deferred command has had no effect, and the later ones do not run.
-                    if !matches!(result, Err(Error::Deferred(_))) {
+                    // A postponed command has had no effect, and the later ones do not run.
+                    if !result.as_ref().is_err_and(Error::is_postponed) {
                         self.receipt.position = self.receipt.position.and(position);
                         self.responses[count].stage = Stage::Executed(result);
                         count += 1;

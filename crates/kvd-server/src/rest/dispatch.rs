@@ -1,6 +1,9 @@
 //! The entry point that accepts every REST request. It authenticates the client, proxies the request if this member is a
 //! follower, parses the request, and passes it to the module for its operation.
 
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -63,28 +66,38 @@ pub(super) async fn serve(
         Some(member) if wait.is_none() && delays_transfer(service, head) => Some(Box::pin(member.admit()).await),
         _ => None,
     };
-    // A wait is never proxied twice, because the first follower drops its connection to a former leader.
-    let is_proxied_wait = wait.is_some() && client.info.is_forwarded;
     // The leader would not see the part of an unexpected body that has been read, so this server rejects the request.
-    let route = if is_proxied_wait || inspected == Inspected::Unexpected {
+    let route = if inspected == Inspected::Unexpected {
         Ok(RequestRoute::Here { is_newest: false })
     } else {
         proxy::route(service, head, client).await
     };
+    let term = proxy::term_of_write(head, client);
     let response = match route {
         Ok(RequestRoute::Here { is_newest }) => {
-            match answer(service, head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
-                // Leadership moved during the request, so proxy it to the new leader.
-                Err(problem)
-                    if problem.is_no_leader()
-                        && (head.method.is_safe() || wait.is_some())
-                        && proxy::may_retry(service, head, client) =>
-                {
-                    let response = Box::pin(proxy::proxy(service, head, None, None, wait, client, timer)).await;
-                    return (relayed(response), inspected.is_read(&body));
-                }
-                response => response,
+            let connection = Connection { socket, timer, timing };
+            let answered =
+                within_term(service, term, pin!(answer(service, head, &mut body, is_newest, connection, client))).await;
+            let has_leader_changed = answered.as_ref().is_err_and(Problem::is_no_leader)
+                && (head.method.is_safe() || wait.is_some() || delays_transfer(service, head));
+            let is_read = inspected.is_read(&body);
+
+            if has_leader_changed && term.is_some() {
+                timing.discard();
+                return (proxy::send_back(body, timer).into(), is_read);
             }
+            if has_leader_changed && proxy::may_retry(service, head, client) {
+                drop(admission);
+                let body = (inspected != Inspected::Empty).then(|| body.rewind(&timer.account));
+                let response = Box::pin(proxy::proxy(service, head, body, None, wait, client, timer)).await;
+                return (relayed(response), is_read);
+            }
+            answered
+        }
+        Ok(RequestRoute::Back) => {
+            timing.discard();
+            let is_read = inspected.is_read(&body);
+            return (proxy::send_back(body, timer).into(), is_read);
         }
         Ok(RequestRoute::There(leader)) => {
             drop(admission);
@@ -112,6 +125,21 @@ pub(super) async fn serve(
     }
     finish(head, timing, &mut response);
     (response, is_read)
+}
+
+/// Runs a request that was forwarded in `term`, if it has one. The request does not continue once this member leads in a later
+/// term, wherever it has waited.
+fn within_term<T>(
+    service: &Service,
+    term: Option<u64>,
+    mut request: Pin<&mut impl Future<Output = Result<T, Problem>>>,
+) -> impl Future<Output = Result<T, Problem>> {
+    poll_fn(move |context| {
+        if term.is_some() && service.server.member().is_some_and(|member| member.leads_after(term)) {
+            return Poll::Ready(Err(Problem::outcome_unknown()));
+        }
+        request.as_mut().poll(context)
+    })
 }
 
 pub(super) fn error_response(
@@ -165,7 +193,9 @@ async fn answer(
     let is_routed = store.is_none_or(|store| store.partitions().is_some());
     let mut request = request::parse_for(head, limits, is_routed)?;
     if request.has_unused_body {
-        request.check_unused_body(&body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?)?;
+        let unused = body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?;
+        service.keep_body(incoming, &unused);
+        request.check_unused_body(&unused)?;
         principal = service.identify(head, client)?;
     }
     if is_newest {

@@ -1,5 +1,8 @@
 //! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
-//! lives as long as the client's.
+//! lives as long as the client's and the leader's term.
+//!
+//! A former leader *returns* a write that it has not executed. Its response has the request's body, so a follower can send the write
+//! again without keeping a copy.
 
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE};
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -26,7 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::body::RequestBody;
+use super::body::{self, RequestBody, buffered, streamed};
 use super::client::{HttpClientState, LeaderConnection, LeaderSender};
 use super::interruption::Interruption;
 use super::service::Service;
@@ -50,6 +53,8 @@ pub(crate) enum RequestRoute {
         is_newest: bool,
     },
     There(LeaderConnection),
+    /// Nowhere yet. The follower that has forwarded the request must send it to the current leader.
+    Back,
 }
 
 const HERE: RequestRoute = RequestRoute::Here { is_newest: false };
@@ -59,6 +64,9 @@ const OPTIONAL_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The response header that signals to a forwarding member that there is no leader and that nothing was done.
 pub(crate) const NO_LEADER_HEADER: HeaderName = HeaderName::from_static("kvd-nobody-leads");
+
+/// The response header of a returned request.
+const RETURNED_HEADER: HeaderName = HeaderName::from_static("kvd-returned");
 
 const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
 
@@ -104,11 +112,42 @@ pub(crate) async fn route(
 
     // Always consume the flag, because it applies only to this request.
     let is_late = client.is_late.take();
+    if let Some(term) = term_of_write(head, client) {
+        let is_accepted = Box::pin(member.accepts_forwarded(term)).await?;
+        return Ok(if is_accepted { HERE } else { RequestRoute::Back });
+    }
+    // A wait is never proxied twice, because the first follower drops its connection to a former leader.
+    if client.info.is_forwarded && head.requested_wait().is_some() {
+        return Ok(HERE);
+    }
     if client.is_owner() || member.leader() == Leader::Local || !needs_leader(store, head) {
         return Ok(HERE);
     }
     // Boxed so that this future does not add to the size of every request.
     Box::pin(route_on_follower(service, (store, member), head, is_late, client)).await
+}
+
+/// Returns the term after which a forwarded request must not start, if it may write.
+#[inline]
+pub(super) fn term_of_write(head: &RequestHead<'_>, client: &HttpClientState) -> Option<u64> {
+    client.info.term.filter(|_| !head.method.is_safe())
+}
+
+/// Returns a request that has not been executed to the follower that forwarded it.
+pub(super) fn send_back(body: RequestBody, timer: &Rc<ConnectionTimer>) -> Response<body::Outgoing> {
+    let body = match body.rewind(&timer.account) {
+        RequestBody::Complete(bytes) | RequestBody::Kept(bytes) => buffered(bytes),
+        RequestBody::Incoming(body) => {
+            let mut charge = timer.account.charge();
+            charge.set(buffer_bytes(&body, RESPONSE_BUFFER_BYTES));
+            streamed(Relayed { body, watch: None, streaming: timer.stream_begins(false), charge })
+        }
+    };
+
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response.headers_mut().insert(RETURNED_HEADER, HeaderValue::from_static("true"));
+    response
 }
 
 /// Returns whether a request that found no leader here may be proxied to the next one.
@@ -150,15 +189,15 @@ async fn route_on_follower(
         _ => {}
     }
 
-    if let Some((peer, mut sender)) = client.upstream.take()
-        && matches!(member.leader(), Leader::Remote(leader) if leader == peer)
+    if let Some((leader, mut sender)) = client.upstream.take()
+        && member.is_current(&leader)
         && sender.requests.ready().await.is_ok()
     {
-        return Ok(RequestRoute::There((peer, sender)));
+        return Ok(RequestRoute::There((leader, sender)));
     }
 
-    let purpose = Purpose::Rest(client.info.client());
-    let connecting = member.connect(client.info.is_forwarded, &purpose);
+    let identity = client.info.client();
+    let connecting = member.connect(client.info.is_forwarded, Purpose::Rest, &identity);
     let connected = if head.is_leader_optional() {
         tokio::time::timeout(OPTIONAL_LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
     } else {
@@ -166,9 +205,9 @@ async fn route_on_follower(
     };
     match connected {
         Ok(None) => Ok(HERE),
-        Ok(Some((peer, stream))) => {
-            let sender = begin(member, stream, &peer).await?;
-            Ok(RequestRoute::There((peer, sender)))
+        Ok(Some((leader, stream))) => {
+            let sender = begin(member, stream, &leader.peer).await?;
+            Ok(RequestRoute::There((leader, sender)))
         }
         Err(_) if head.is_leader_optional() => Ok(HERE),
         Err(_) => Err(Problem::no_leader()),
@@ -176,7 +215,7 @@ async fn route_on_follower(
 }
 
 /// Proxies a request to the leader, using the connection `upstream` if there is one. `body` is `None` if it was
-/// empty or already consumed. A read or a pop with a `wait` that finds no leader waits for the next one.
+/// empty or already consumed. A read, a pop with a `wait` and a returned request wait for the next leader.
 ///
 /// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
 pub(super) async fn proxy(
@@ -209,14 +248,15 @@ pub(super) async fn proxy(
     let mut request = body.map_or_else(without_body, with_body);
 
     loop {
-        let (peer, mut sender) = match upstream.take() {
+        let (leader, mut sender) = match upstream.take() {
             Some(upstream) => upstream,
             None => {
-                let purpose = Purpose::Rest(client.info.client());
-                let connected = tokio::time::timeout_at(deadline, member.connect_anywhere(&purpose)).await;
-                let (peer, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
-                let sender = begin(member, stream, &peer).await?;
-                (peer, sender)
+                let identity = client.info.client();
+                let connected =
+                    tokio::time::timeout_at(deadline, member.connect_anywhere(Purpose::Rest, &identity)).await;
+                let (leader, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
+                let sender = begin(member, stream, &leader.peer).await?;
+                (leader, sender)
             }
         };
 
@@ -248,13 +288,19 @@ pub(super) async fn proxy(
         };
 
         request = match sent {
+            Ok(response) if response.headers().contains_key(RETURNED_HEADER) => {
+                if Instant::now() >= deadline {
+                    return Err(Problem::no_leader());
+                }
+                with_body(RequestBody::Incoming(response.into_body()))
+            }
             Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => without_body(),
             Ok(response) => {
                 // A 401 or 503 response does not show that the client's token is valid.
                 if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
                     timer.set_authenticated();
                 }
-                client.upstream.set((!is_half_closed).then_some((peer, sender)));
+                client.upstream.set((!is_half_closed).then_some((leader, sender)));
 
                 let has_length = response.body().size_hint().exact().is_some();
                 let bytes = if has_length { buffer_bytes(response.body(), RESPONSE_BUFFER_BYTES) } else { 0 };
@@ -273,7 +319,7 @@ pub(super) async fn proxy(
                 _ => return Err(Problem::no_leader()),
             },
         };
-        member.wait_leader_change_briefly(&peer).await;
+        member.wait_leader_change_briefly(&leader.peer).await;
     }
 }
 
@@ -293,10 +339,11 @@ async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<
             member.wait_leader_change_with_grace(&leader).await;
             // Keep the connection if the same member is the leader again, which is common when a heartbeat was only
             // delayed.
-            while matches!(member.leader(), Leader::Remote(current) if current == leader) {
+            while member.follows(&leader) {
                 member.wait_leader_change_with_grace(&leader).await;
             }
         };
+        let handle = stream.clone();
         let half_closing = async {
             half_close.notified().await;
             if let Err(error) = stream.shutdown().await {
@@ -313,7 +360,7 @@ async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<
                 }
             }
             () = half_closing => {}
-            () = leader_is_lost => {}
+            () = leader_is_lost => handle.abandon(),
         }
     });
     Ok(sender)

@@ -16,7 +16,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::RequestHead;
 use kvd_rest::response::HeaderLines;
-use kvd_store::{Charge, Guards, Principal};
+use kvd_store::{Charge, Guards, Principal, Store};
 use kvd_types::output::Output;
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
 use tokio::time::Instant;
@@ -182,10 +182,19 @@ impl Service {
     ) -> Result<(Bytes, Charge), Problem> {
         let version = self.worker.auth.version();
         let read = body::read(body, limit, &self.server, timer).await?;
+        self.keep_body(body, &read.0);
         if self.worker.auth.version() != version {
             *principal = Rc::new(self.worker.auth.refresh(principal).ok_or_else(Problem::wrong_token)?);
         }
         Ok(read)
+    }
+
+    /// Keeps the bytes that have been read from `body`, if a change of leader can make this server forward the request.
+    #[inline]
+    pub(super) fn keep_body(&self, body: &mut RequestBody, read: &Bytes) {
+        if self.worker.store().is_some_and(Store::confirms_reads) {
+            *body = RequestBody::Kept(read.clone());
+        }
     }
 
     /// Lets a page from an origin in `http.allowed_origins` read the response. The client's own server decides that.

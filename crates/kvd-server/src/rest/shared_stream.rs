@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 use kvd_cluster::Outgoing;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::net::liveness::abandon;
+
 /// A handle to the connection. All handles must be used by one task, because the connection stores one waker.
 #[derive(Clone)]
 pub(super) struct SharedStream(Rc<RefCell<Outgoing>>);
@@ -16,6 +18,10 @@ pub(super) struct SharedStream(Rc<RefCell<Outgoing>>);
 impl SharedStream {
     pub(super) fn new(stream: Outgoing) -> SharedStream {
         SharedStream(Rc::new(RefCell::new(stream)))
+    }
+
+    pub(super) fn abandon(&self) {
+        abandon(&self.0.borrow());
     }
 }
 

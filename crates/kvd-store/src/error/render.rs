@@ -5,7 +5,9 @@ use crate::auth::authorize::{Denied, Subject};
 use crate::budget::account::NoRoom;
 use std::fmt;
 
-use kvd_resp::error::{LOADING, NO_AUTH, NO_CHANNEL_PERMISSION, NO_KEY_PERMISSION, RespError, no_permission, refusal};
+use kvd_resp::error::{
+    LOADING, NO_AUTH, NO_CHANNEL_PERMISSION, NO_KEY_PERMISSION, NO_LEADER, RespError, no_permission, refusal,
+};
 use kvd_rest::body::{Format, Message as _};
 use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
@@ -13,9 +15,6 @@ use kvd_two_phase::Rejection;
 use tracing::error;
 
 use super::StoreError;
-
-/// The Redis error for a request that found no leader.
-pub const NO_LEADER: &str = "CLUSTERDOWN the cluster currently has no leader, so nothing was done; try again";
 
 /// An error from another node: its REST form, and its Redis form if the node sent one.
 #[derive(Clone, Debug)]

@@ -32,6 +32,8 @@ pub(crate) fn delete_prefix(engine: &Engine, prefix: &Key<'_>, writer: &Writer) 
             // The index was reordered. Restart the scan to find the remaining keys.
             Err(Error::StaleCursor) => {}
             Err(error) => {
+                // `NotLeader` promises that nothing was done.
+                let error = if error == Error::NotLeader && done.deleted > 0 { Error::OutcomeUnknown } else { error };
                 let message = format!("after {} keys were deleted: {error}", done.deleted);
                 done.failure = Some(StoreError::from(error).explained(message));
                 return done;

@@ -224,7 +224,7 @@ impl Local {
     }
 
     /// Executes a client's pipelined commands in order, each as a separate operation. Passes each result to `each`, with the
-    /// position that must be visible before the result is sent. After [`Error::Deferred`], the remaining commands are not run.
+    /// position that must be visible before the result is sent. Stops after a command that [is postponed](Error::is_postponed).
     #[inline]
     pub fn execute_each(
         &self,
@@ -290,7 +290,11 @@ fn execute(
         return Err(exceeded.into());
     }
 
+    // A write that waits for a lock must not find out only when it commits.
     let engine = &storage.engine;
+    if engine.refuses_commits() && !is_read(command) {
+        return Err(StoreError::NoLeader);
+    }
     if call.claims.as_ref().is_some_and(|claims| !claims.admit(encoded_bytes(returned_bytes(engine, worker, command))))
     {
         return Err(StoreError::NoResponseMemory);
@@ -313,6 +317,10 @@ fn execute(
             Some(key) => storage.transactions.lease(key, slice::from_ref(command))?.execute(engine, worker, command),
         })
     })?;
+
+    if matches!(result, Err(Error::NotLeader)) {
+        return Err(StoreError::NoLeader);
+    }
 
     let receipt = Receipt { position: worker.position(), ..call.receipt };
     Ok(Executed { result, receipt, partitions: None })

@@ -78,6 +78,8 @@ fn count(result: Result<Reply, Error>, counts: &mut ImportAnswer) -> Result<(), 
         },
         Ok(_) | Err(Error::PreconditionFailed { .. }) => {}
         Err(Error::OperationFailed { error, .. }) => return Err(*error),
+        // `NotLeader` promises that nothing was done, but the import may have stored earlier items.
+        Err(Error::NotLeader) => return Err(Error::OutcomeUnknown),
         Err(error) => return Err(error),
     }
     Ok(())

@@ -69,7 +69,7 @@ impl<B: Batch> Batcher<B> {
 
             let count = self.queue.borrow().len().min(B::ITEMS_MAX);
             let (items, mut waiters): (Vec<_>, Vec<_>) = self.queue.borrow_mut().drain(..count).unzip();
-            let request = encode_request(Group::Nodes, &B::of(items));
+            let request = encode_request(Group::Nodes, None, &B::of(items));
             let sent = Instant::now();
             let replies = tokio::select! {
                 biased;
@@ -112,7 +112,7 @@ async fn call<B: Batch>(pool: &RpcPool, address: &str, request: Vec<u8>) -> Opti
     let response = pool.connection(address).await.ok()?.call(request)?.await.ok()?;
     match minicbor::decode(&response).ok()? {
         RpcOutcome::Done(replies) => Some(replies),
-        RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) => None,
+        RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) | RpcOutcome::LaterTerm(_) => None,
     }
 }
 

@@ -141,7 +141,11 @@ fn every_type_is_sent_with_its_own_kind() {
 
 #[test]
 fn request_starts_with_kind_and_group() {
-    assert_eq!(encode_request(Group::Partition(9), &node_rpcs::IsMember(7)), from_hex("82 01 82018109 8107"));
+    assert_eq!(encode_request(Group::Partition(9), None, &node_rpcs::IsMember(7)), from_hex("82 01 82018109 8107"));
+    assert_eq!(
+        encode_request(Group::Partition(9), Some(5), &node_rpcs::IsMember(7)),
+        from_hex("83 01 82018109 05 8107")
+    );
 }
 
 #[test]

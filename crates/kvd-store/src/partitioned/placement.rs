@@ -97,10 +97,10 @@ async fn poll_reports(node: Arc<Node>, address: String) {
 
 async fn next_report(calls: &RpcPool, address: &str, seen: Option<u64>) -> Option<Report> {
     let connection = calls.connection(address).await.ok()?;
-    let answer = connection.call(encode_request(Group::Nodes, &NextReport(seen)))?.await.ok()?;
+    let answer = connection.call(encode_request(Group::Nodes, None, &NextReport(seen)))?.await.ok()?;
     match minicbor::decode(&answer).ok()? {
         RpcOutcome::Done(report) => Some(report),
-        RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) => None,
+        RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) | RpcOutcome::LaterTerm(_) => None,
     }
 }
 

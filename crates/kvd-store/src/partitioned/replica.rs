@@ -145,10 +145,17 @@ impl Replica {
             return false;
         }
 
-        let exclusive = timeout(wait_timeout, member.admission.write()).await;
+        let mut hold = member.hold();
         let is_requested = match to {
-            Some(to) => exclusive.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
-            None => member.cluster().transfer_leadership().await,
+            Some(to) => {
+                hold.drain(wait_timeout).await
+                    && transactions.open() == 0
+                    && member.cluster().transfer(to).await.is_ok()
+            }
+            None => {
+                hold.drain_or_refuse(wait_timeout).await;
+                member.cluster().transfer_leadership().await
+            }
         };
         is_requested && timeout(ELECTION, member.wait_leader_change(None)).await.is_ok()
     }

@@ -24,7 +24,7 @@ use super::codec::{RpcResult, WireError};
 use super::confirmation::{Confirmations, RoleCache};
 use super::node::Node;
 use super::replica::Replica;
-use super::rpc::{Group, Repetition, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
+use super::rpc::{Group, Header, Repetition, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
 use crate::auth::authenticate::AuthCache;
 use crate::blocking;
 use crate::budget::account::Account;
@@ -214,7 +214,7 @@ impl Partitioned {
     ) -> Result<T, StoreError> {
         let until = Instant::now() + LEADER_TIMEOUT;
         let failed = 'retry: loop {
-            let mut leader = match self.run_here(group, rpc, &local).await {
+            let mut leader = match self.run_here(group, None, rpc, &local).await {
                 RpcOutcome::Done(done) => return Ok(done),
                 RpcOutcome::Elsewhere(leader) if !claims::is_refused() => {
                     leader.or_else(|| self.next_node(group, rpc.needs()))
@@ -229,12 +229,10 @@ impl Partitioned {
                     Ok(RpcOutcome::Done(done)) => return Ok(decode(done)),
                     Ok(RpcOutcome::Elsewhere(next)) => leader = next,
                     Ok(RpcOutcome::TooLarge(_)) => return Err(StoreError::NoResponseMemory),
-                    Err(Failed::OutcomeUnknown)
-                        if matches!(rpc.repetition(), Repetition::Never | Repetition::IfNoMemory) =>
-                    {
+                    Err(Failed::OutcomeUnknown) if rpc.repetition().has_effects() => {
                         break 'retry Failed::OutcomeUnknown;
                     }
-                    Err(_) => {}
+                    Ok(RpcOutcome::LaterTerm(_)) | Err(_) => {}
                 }
             }
 
@@ -254,13 +252,13 @@ impl Partitioned {
         local: &impl AsyncFn(&Target<'_>) -> Option<W::Response>,
     ) -> Result<W::Response, Failed> {
         let outcome = if address == self.node.address {
-            self.run_here(Group::Nodes, rpc, local).await
+            self.run_here(Group::Nodes, None, rpc, local).await
         } else {
             send_rpc(&self.node, &self.pool, address, Group::Nodes, rpc).await?
         };
         match outcome {
             RpcOutcome::Done(done) => Ok(done),
-            RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) => Err(Failed::NoLeader),
+            RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) | RpcOutcome::LaterTerm(_) => Err(Failed::NoLeader),
         }
     }
 
@@ -307,9 +305,11 @@ impl Partitioned {
     }
 
     /// Latches an RPC's keys and calls `run`, if this node has the role that the RPC needs. Otherwise returns a redirect.
+    /// `term` is that of another node's [`Header`].
     async fn run_here<T>(
         self: &Rc<Self>,
         group: Group,
+        term: Option<u64>,
         rpc: &impl Rpc,
         run: &impl AsyncFn(&Target<'_>) -> Option<T>,
     ) -> RpcOutcome<T> {
@@ -330,6 +330,10 @@ impl Partitioned {
             Ok(permit) => permit,
             Err(leader) => return RpcOutcome::Elsewhere(leader),
         };
+        // One check is enough, because the latch keeps this member from starting another leadership.
+        if at.group.member.leads_after(term) {
+            return RpcOutcome::LaterTerm(at.group.member.cluster().term());
+        }
 
         let done = blocking::with_guard(latch, run(&at)).await;
         done.map_or(RpcOutcome::Elsewhere(None), RpcOutcome::Done)
@@ -338,7 +342,7 @@ impl Partitioned {
     /// Decodes the rest of another node's request, executes it with `run`, and encodes the outcome.
     pub async fn serve<W: Rpc>(
         self: &Rc<Self>,
-        group: Group,
+        Header { group, term, .. }: Header,
         mut rest: Decoder<'_>,
         account: &Arc<Account>,
         run: impl AsyncFn(&W, &Target<'_>) -> Option<W::Response>,
@@ -350,7 +354,7 @@ impl Partitioned {
         let boxed = |outcome: RpcOutcome<W::Response>| Box::new(outcome) as AnyOutcome;
         let run = async |at: &Target<'_>| run(&rpc, at).await;
         let call = capped::Call {
-            execute: &|| Box::pin(async { boxed(self.run_here(group, &rpc, &run).await) }),
+            execute: &|| Box::pin(async { boxed(self.run_here(group, term, &rpc, &run).await) }),
             failure: &|error| rpc.failure(error).map(RpcOutcome::Done).map(boxed),
             repetition: rpc.repetition(),
         };
@@ -370,23 +374,33 @@ pub(crate) async fn send_rpc<W: Rpc>(
     let is_capped = matches!(rpc.repetition(), Repetition::Read | Repetition::IfNoMemory);
     let expected = if is_capped { Expected::new() } else { None };
     let mut claimed = 0;
+    let has_term = rpc.repetition().has_effects() && node.cluster.supports_forwarded_terms();
+    let mut term = has_term.then(|| known_term(node, group));
+
     loop {
-        let mut request = encode_request(group, rpc);
+        let mut request = encode_request(group, term, rpc);
         if let Some(expected) = &expected {
             request.extend(encode_cbor(&(claimed + expected.bytes())));
         }
 
         let response = exchange(node, pool, address, request).await?;
-        let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
-        let RpcOutcome::TooLarge(needed) = outcome else {
-            expected.inspect(|expected| expected.note(response.len()));
-            return Ok(outcome);
-        };
-
-        if !claims::claim(needed.saturating_sub(claimed)) {
-            return Ok(outcome);
+        match minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)? {
+            RpcOutcome::LaterTerm(later) => term = Some(later),
+            RpcOutcome::TooLarge(needed) if claims::claim(needed.saturating_sub(claimed)) => claimed = needed,
+            refused @ RpcOutcome::TooLarge(_) => return Ok(refused),
+            outcome => {
+                expected.inspect(|expected| expected.note(response.len()));
+                return Ok(outcome);
+            }
         }
-        claimed = needed;
+    }
+}
+
+/// Returns a group's term as this node knows it. An outdated term costs one round trip.
+fn known_term(node: &Node, group: Group) -> u64 {
+    match group {
+        Group::Nodes => node.cluster.term(),
+        Group::Partition(partition) => node.map.load().leader_report(partition).map_or(0, |(_, lead)| lead.term),
     }
 }
 

@@ -137,6 +137,13 @@ pub enum Repetition {
     Never,
 }
 
+impl Repetition {
+    /// Returns whether it matters if the RPC runs twice, or after its sender has given up.
+    pub(crate) fn has_effects(self) -> bool {
+        matches!(self, Repetition::IfNoMemory | Repetition::Never)
+    }
+}
+
 /// The identity of the client on whose behalf an RPC runs. The executing node looks up the token again.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum WirePrincipal {
@@ -203,11 +210,27 @@ pub(crate) enum RpcOutcome<Done> {
     /// Nothing was changed. The response needs this many bytes, which is more than the caller allowed.
     #[n(2)]
     TooLarge(#[n(0)] usize),
+    /// Nothing was done, because the member leads in this term, which is later than that of the request.
+    #[n(3)]
+    LaterTerm(#[n(0)] u64),
+}
+
+/// The start of a request to another node.
+#[derive(Clone, Copy, Encode, Decode)]
+pub struct Header {
+    #[n(0)]
+    pub kind: Kind,
+    #[n(1)]
+    pub group: Group,
+    /// The latest term of the group that the sender knows. The RPC must not start in a later one, because the sender may have
+    /// given up by then. Only an RPC with effects has a term, and only once all nodes understand it.
+    #[n(2)]
+    pub term: Option<u64>,
 }
 
 /// Encodes an RPC request for another node.
-pub(crate) fn encode_request<W: Rpc>(group: Group, rpc: &W) -> Vec<u8> {
-    let mut request = encode_cbor(&(W::KIND, group));
+pub(crate) fn encode_request<W: Rpc>(group: Group, term: Option<u64>, rpc: &W) -> Vec<u8> {
+    let mut request = encode_cbor(&Header { kind: W::KIND, group, term });
     minicbor::encode(rpc, &mut request).expect("writing to memory cannot fail");
     request
 }

@@ -1,4 +1,4 @@
-//! A member of a Raft group, as all threads share it: its lifecycle, and connections to the leader. Raft runs on a separate
+//! A member of a Raft group, as all threads share it: its lifecycle, and its view of the leader. Raft runs on a separate
 //! runtime.
 
 use std::future::pending;
@@ -10,16 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::BoxFuture;
-use kvd_cluster::{
-    Cluster, ClusterError, Leader, Links, OnTokens, Outgoing, Peer, PeerPool, Purpose, Settings, Tokens,
-};
+use kvd_cluster::{Cluster, ClusterError, Leader, Links, OnTokens, Peer, PeerPool, Settings, Tokens};
 use kvd_config::Config;
 use kvd_journal::Disk;
 use kvd_rest::body::{ClusterAnswer, ClusterMember};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::cluster_secret::Secrets;
 use crate::data_dir::FORMING_FILE;
@@ -60,7 +58,9 @@ pub struct Member {
     /// The fingerprints of the cluster secrets in use.
     fingerprints: Mutex<String>,
     /// Requests hold this lock shared, and a leadership transfer holds it exclusively.
-    pub(crate) admission: RwLock<()>,
+    pub(super) admission: RwLock<()>,
+    /// Whether a transfer has stopped waiting for the requests in flight.
+    pub(super) refuses_writes: watch::Sender<bool>,
     /// When the latest leadership transfer began, unless it was refused.
     pub(super) transfer_begun: Mutex<Option<Instant>>,
 }
@@ -102,7 +102,7 @@ impl Member {
     pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let leader = cluster.watch_leader();
         let is_stopping = watch::Sender::new(false);
-        let (runtime, is_forming, fingerprints, admission, transfer_begun) = Default::default();
+        let (runtime, is_forming, fingerprints, admission, refuses_writes, transfer_begun) = Default::default();
         Member {
             cluster,
             links,
@@ -113,6 +113,7 @@ impl Member {
             is_forming,
             fingerprints,
             admission,
+            refuses_writes,
             transfer_begun,
         }
     }
@@ -186,8 +187,8 @@ impl Member {
         self.leader.borrow().clone()
     }
 
-    /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A forwarded request
-    /// waits for this member to become the leader, unless this member has just transferred the leadership.
+    /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A request that was
+    /// forwarded without a term waits for this member to become the leader, unless this member has just transferred the leadership.
     pub async fn remote_leader(&self, is_forwarded: bool) -> Result<Option<Peer>, StoreError> {
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {
@@ -212,6 +213,11 @@ impl Member {
             },
             _ => Err(StoreError::NoLeader),
         }
+    }
+
+    /// Returns whether `peer` is the leader.
+    pub fn follows(&self, peer: &Peer) -> bool {
+        matches!(&*self.leader.borrow(), Leader::Remote(leader) if leader == peer)
     }
 
     /// Waits until `peer` is no longer the leader. With `None`, waits until this member is no longer the leader.
@@ -253,44 +259,6 @@ impl Member {
     pub async fn watches_end(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
-    }
-
-    /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
-    /// until `LEADER_TIMEOUT`.
-    pub fn connect<'a>(
-        &'a self,
-        is_forwarded: bool,
-        purpose: &'a Purpose,
-    ) -> BoxFuture<'a, Result<Option<(Peer, Outgoing)>, StoreError>> {
-        Box::pin(async move {
-            let connecting = async {
-                loop {
-                    let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
-                    tokio::select! {
-                        connected = self.links.connect(&peer.address, purpose) => match connected {
-                            Ok(stream) => return Ok(Some((peer, stream))),
-                            Err(error) => debug!(%error, "cannot connect to the leader"),
-                        },
-                        () = self.wait_leader_change(Some(&peer)) => {}
-                    }
-                    self.wait_leader_change_briefly(&peer).await;
-                }
-            };
-            tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
-        })
-    }
-
-    /// Connects to the leader, even if that is this member.
-    pub fn connect_anywhere<'a>(&'a self, purpose: &'a Purpose) -> BoxFuture<'a, Result<(Peer, Outgoing), StoreError>> {
-        Box::pin(async move {
-            if let Some(connected) = self.connect(false, purpose).await? {
-                return Ok(connected);
-            }
-
-            let peer = self.cluster.peer().ok_or(StoreError::NoLeader)?;
-            let stream = self.links.connect(&peer.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
-            Ok((peer, stream))
-        })
     }
 
     /// Waits until this member has been the leader and has lost leadership.

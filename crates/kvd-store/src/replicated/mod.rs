@@ -3,7 +3,8 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `handle` | One worker thread's handle, with the barriers for reads and writes |
-//! | `member` | The state that all threads share, and connections to the leader |
+//! | `member` | The state that all threads share |
+//! | `forwarding` | Connections to the leader, and the terms of forwarded requests |
 //! | `bootstrap`, `cluster_secret` | Creating, joining and opening a member's store |
 //! | `formation` | Finding the other nodes of `cluster.nodes` |
 //! | `departure`, `rejoin` | Leaving the cluster, and joining it again under a new ID |
@@ -16,6 +17,7 @@ pub(crate) mod changes;
 pub(crate) mod cluster_secret;
 pub(crate) mod departure;
 pub(crate) mod formation;
+pub(crate) mod forwarding;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod member;

@@ -1,19 +1,20 @@
 //! Planned transfers of the leadership. New requests wait while the requests in flight finish, so that no write has an unknown
-//! outcome when the leader changes.
+//! outcome when the leader changes. If they take too long, the leader refuses their commits, and they continue on the next one.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use kvd_cluster::{ClusterError, Leader};
-use tokio::sync::RwLockReadGuard;
+use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, timeout};
-use tracing::warn;
+use tracing::info;
 
 use super::member::Member;
 use crate::util::locked;
 
-/// How long a transfer waits for the requests in flight.
+/// How long a transfer waits for the requests in flight, before and after it refuses their commits.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a transfer waits for this member's leadership to end, in election timeouts. Raft gives up sooner.
@@ -21,6 +22,46 @@ const STEP_DOWN_TIMEOUTS: u32 = 4;
 
 /// A request's permission to use the leader. A transfer waits until it is dropped.
 pub type Admission<'m> = RwLockReadGuard<'m, ()>;
+
+/// Keeps new requests away from the leader until it is dropped.
+pub(crate) struct Hold<'m> {
+    member: &'m Member,
+    /// The lock is fair, so this future keeps new requests out even if it never completes.
+    exclusive: MaybeDone<BoxFuture<'m, RwLockWriteGuard<'m, ()>>>,
+}
+
+impl Hold<'_> {
+    /// Returns whether the requests in flight have finished within `duration`.
+    pub(crate) async fn drain(&mut self, duration: Duration) -> bool {
+        timeout(duration, &mut self.exclusive).await.is_ok()
+    }
+
+    /// Waits up to `duration` for the requests in flight. Then refuses the writes that have not committed, and waits until the
+    /// others have their responses.
+    pub(crate) async fn drain_or_refuse(&mut self, duration: Duration) {
+        if self.drain(duration).await {
+            return;
+        }
+
+        info!("requests have delayed the leadership transfer for {duration:?}, and will continue on the next leader");
+        let engine = self.member.cluster().engine();
+        engine.refuse_commits();
+        self.member.refuses_writes.send_replace(true);
+
+        // The wait is bounded, because a leader that cannot replicate steps down. The requests then report that failure.
+        if engine.reached(engine.newest_position()).await.is_ok() {
+            self.drain(DRAIN_TIMEOUT).await;
+        }
+    }
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        if self.member.refuses_writes.send_replace(false) {
+            self.member.cluster().engine().accept_commits();
+        }
+    }
+}
 
 impl Member {
     /// Waits for any transfer in progress, and delays new transfers until the result is dropped.
@@ -33,14 +74,21 @@ impl Member {
         self.admission.try_read().ok()
     }
 
+    /// Waits until a transfer refuses the writes in flight. Long work should then stop, because it must run again anyway.
+    pub async fn wait_for_refusal(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.refuses_writes.subscribe().wait_for(|refuses| *refuses).await;
+    }
+
+    /// Prepares a transfer. New requests wait from the first call of a method of the result.
+    pub(crate) fn hold(&self) -> Hold<'_> {
+        Hold { member: self, exclusive: maybe_done(self.admission.write().boxed()) }
+    }
+
     /// Transfers the leadership to member `to`, or to any member. Returns once this member is no longer the leader.
     pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<(), ClusterError> {
-        // The lock is fair, so this future keeps new requests out even if it never completes.
-        let mut exclusive = pin!(self.admission.write());
-        let drained = timeout(DRAIN_TIMEOUT, &mut exclusive).await;
-        if drained.is_err() {
-            warn!("transferring the leadership although requests have been running for {DRAIN_TIMEOUT:?}");
-        }
+        let mut hold = self.hold();
+        hold.drain_or_refuse(DRAIN_TIMEOUT).await;
 
         *locked(&self.transfer_begun) = Some(Instant::now());
         if let Err(error) = self.start_transfer(to).await {

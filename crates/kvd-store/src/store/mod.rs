@@ -117,7 +117,7 @@ impl Store {
     /// Authorizes a client's pipelined commands together, and executes them in order without waiting. Reads see the client's
     /// writes up to `unacknowledged`. `each` receives each result and the position for its receipt.
     ///
-    /// Execution stops after a command that fails with [`Error::Deferred`]. The caller must pass that command to
+    /// Execution stops after a command that [is postponed](Error::is_postponed). The caller must pass that command to
     /// [`Store::execute`], and then submit the remaining commands again.
     #[inline]
     pub fn execute_each(
@@ -225,6 +225,14 @@ impl Store {
     pub async fn sync(&self) {
         if let Some(group) = self.group() {
             group.sync().await;
+        }
+    }
+
+    /// Returns whether a quorum confirms that this server leads its cluster, or the node group of a partitioned store.
+    pub async fn confirm_leadership(&self) -> bool {
+        match self.group() {
+            Some(group) => group.barrier(group.receipt()).await.is_ok(),
+            None => false,
         }
     }
 

@@ -34,7 +34,7 @@ use crate::partitioned::node_rpcs::{CatchUp, Figures, IsMember, NewSnapshot, Nex
 use crate::partitioned::page::Page;
 use crate::partitioned::records::{KeepAlive, OpenExport, Records};
 use crate::partitioned::router::{Handler, Partitioned, Target};
-use crate::partitioned::rpc::{Group, Kind, Rpc, RpcOutcome, encode_cbor};
+use crate::partitioned::rpc::{Group, Header, Rpc, RpcOutcome, encode_cbor};
 use crate::partitioned::subtransactions::SubtransactionRequest;
 use crate::partitioned::tickets::{AwaitTurn, Ticket};
 use crate::partitioned::transactions::{self, Bind, EndTransaction};
@@ -227,18 +227,18 @@ async fn dispatch(
     account: &Arc<Account>,
 ) -> Result<Bytes, minicbor::decode::Error> {
     let mut rest = Decoder::new(request);
-    let (kind, group): (Kind, Group) = rest.decode()?;
+    let header: Header = rest.decode()?;
     macro_rules! dispatch {
         ($($rpc:ident)*) => {
-            match kind {
+            match header.kind {
                 Forwarded::KIND => {
-                    store.serve(group, rest, account, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await
+                    store.serve(header, rest, account, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await
                 }
                 RespBatch::KIND => {
-                    store.serve(group, rest, account, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await
+                    store.serve(header, rest, account, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await
                 }
-                ScriptCommand::KIND => store.serve(group, rest, account, async |rpc, _| Some(protocols.scripts(*rpc))).await,
-                $($rpc::KIND => store.serve(group, rest, account, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
+                ScriptCommand::KIND => store.serve(header, rest, account, async |rpc, _| Some(protocols.scripts(*rpc))).await,
+                $($rpc::KIND => store.serve(header, rest, account, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
             }
         };
     }

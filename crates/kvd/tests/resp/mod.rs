@@ -17,7 +17,7 @@ mod message_order;
 mod messages;
 mod parity;
 mod pipelines;
-mod progress;
+pub(crate) mod progress;
 mod protocols;
 mod reply_sizes;
 mod scans;

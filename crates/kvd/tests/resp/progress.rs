@@ -76,7 +76,7 @@ fn conflicting_work_finishes_with_partitions() {
 
 /// Makes a script conflict until it is in its last attempt, and returns its connection. That attempt lasts until the channel
 /// `go3` has a subscriber.
-fn begin_last_attempt(server: &Server) -> RespConnection {
+pub(crate) fn begin_last_attempt(server: &Server) -> RespConnection {
     let script = "local run = redis.call('get', '{k}runs') or '0' \
         redis.call('keys', 'none') redis.call('set', 'done', 1) redis.log(redis.LOG_WARNING, 'run number ' .. run) \
         while redis.call('pubsub', 'numsub', 'go' .. run)[2] == 0 do end return run";

@@ -58,7 +58,8 @@ fn requests_of_level_4_keep_their_bytes() {
         (PeerRequest::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
         (PeerRequest::AllocateId, "8206 80"),
         (PeerRequest::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
-        (PeerRequest::Tokens([("t".to_owned(), None)].into()), "8208 81 a1 6174 f6"),
+        (PeerRequest::Tokens([("t".to_owned(), None)].into(), None), "8208 81 a1 6174 f6"),
+        (PeerRequest::Tokens([("t".to_owned(), None)].into(), Some(7)), "8208 82 a1 6174 f6 07"),
         (PeerRequest::Word, "8209 80"),
         (PeerRequest::ReadIndex(TermReport { member: 5, term: 4 }), "820a 81 820504"),
     ]);
@@ -164,13 +165,15 @@ fn messages_of_level_5_keep_their_bytes() {
 
 #[test]
 fn the_purposes_of_connections_keep_their_bytes() {
-    let client = |is_tls| Client { address: "a:1".to_owned(), names: vec!["n".to_owned()], is_tls, marker: None };
+    let client =
+        |is_tls| Client { address: "a:1".to_owned(), names: vec!["n".to_owned()], is_tls, ..Client::default() };
     check([
         (Purpose::Members, "8200 80"),
         (Purpose::Rest(client(None)), "8201 81 82 63613a31 81616e"),
         (Purpose::Resp(client(None)), "8202 81 82 63613a31 81616e"),
         (Purpose::Resp(client(Some(true))), "8202 81 83 63613a31 81616e f5"),
         (Purpose::Resp(Client { marker: Some("m".to_owned()), ..client(None) }), "8202 81 84 63613a31 81616e f6 616d"),
+        (Purpose::Rest(Client { term: Some(7), ..client(None) }), "8201 81 85 63613a31 81616e f6 f6 07"),
         (Purpose::Replicas(7), "8203 81 07"),
         (Purpose::Calls, "8204 80"),
     ]);

@@ -19,6 +19,30 @@ impl Sequencer {
         let seq = self.enter();
         assert_eq!(self.visible().0, seq.state.last, "all commits must be visible before a store becomes the leader");
         self.follows.store(false, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag to `check_role`
+        self.refuses_commits.store(false, Ordering::Relaxed); // Relaxed: as above
+    }
+
+    /// Returns whether the store refuses its own commits. Outside the sequencer lock this is only a hint.
+    #[inline]
+    pub(crate) fn refuses_commits(&self) -> bool {
+        self.refuses_commits.load(Ordering::Relaxed) // Relaxed: the flag is written under the sequencer lock
+    }
+
+    /// Refuses the store's own commits, and releases the writes that wait for a last attempt.
+    pub(crate) fn refuse_commits(&self) {
+        let mut seq = self.enter();
+        self.refuses_commits.store(true, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag to `check_role`
+        if let Some(ticket) = seq.last_attempt() {
+            seq.end_last_attempt(ticket);
+        }
+    }
+
+    /// Accepts commits again, unless the store has become a follower.
+    pub(crate) fn accept_commits(&self) {
+        let _seq = self.enter();
+        if !self.follows() {
+            self.refuses_commits.store(false, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag
+        }
     }
 
     /// Switches to follower mode. Revokes the pins above the visible revision, because those commits may be discarded.
@@ -83,9 +107,12 @@ impl Sequencer {
 
 impl SequencerGuard<'_> {
     /// Checks that the commit matches the store's role: local on a leader, replicated on a follower. Otherwise the
-    /// outcome is unknown, because the data that the commit read may be discarded.
+    /// outcome is unknown, because the data that the commit read may be discarded. A planned transfer discards nothing.
     pub(crate) fn check_role(&self, is_applied: bool) -> Result<(), Error> {
-        // The follower flag cannot change here, because it is only written under the sequencer lock.
+        // The flags cannot change here, because they are only written under the sequencer lock.
+        if self.sequencer.refuses_commits() && !is_applied {
+            return Err(Error::NotLeader);
+        }
         if self.sequencer.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, CommandSpec, Commands, Plan, TransactionEncoder};
-use kvd_resp::error::{RespError, refusal};
+use kvd_resp::error::{NO_LEADER, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::blocking::{self, LONG_WORK_BYTES, MANY_ITEMS};
 use kvd_store::{Access, Store};
@@ -149,16 +149,27 @@ impl<'q, 'c> Planned<'q, 'c> {
 }
 
 pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
+    // A withdrawn EXEC takes its transaction to the next leader.
+    let may_be_withdrawn = session.store.is_some_and(Store::confirms_reads) && session.has_small_transaction();
+    let watched = may_be_withdrawn.then(|| session.watched.clone());
     let (queue, checks) = begin_exec(session)?;
     session.store()?;
 
     let _charged = session.charge_queue(&queue);
     if is_large(session, &queue.requests, &checks, queue.bytes) {
-        return Box::pin(exec_large(session, queue, checks)).await;
+        Box::pin(exec_large(session, queue, checks)).await?;
+    } else {
+        let planned = plan_all(session, &queue.specs, &queue.requests)?;
+        run_planned(session, planned, &queue.requests, checks, Runnable::Brief).await;
+        if let Some(watched) = watched.filter(|_| session.is_withdrawn) {
+            session.queue = Some(queue);
+            session.watched = watched;
+            return Ok(());
+        }
     }
-    let planned = plan_all(session, &queue.specs, &queue.requests)?;
-    run_planned(session, planned, &queue.requests, checks, Runnable::Brief).await;
-    Ok(())
+
+    // A large transaction has freed its queue, so only the client can repeat it.
+    if std::mem::take(&mut session.is_withdrawn) { Err(NO_LEADER.into()) } else { Ok(()) }
 }
 
 async fn exec_large(session: &mut Session<'_>, queue: Queue, checks: Vec<Check<'static>>) -> Result<(), RespError> {

@@ -60,6 +60,7 @@ pub(crate) async fn run(
     let mut done = match finished {
         // The sender of a forwarded batch waits for memory and then sends the request again.
         Err(_) if claims::is_refused() => return Ok(()),
+        Err(error) if session.withdraw_after(&error) => return Ok(()),
         finished => finished?,
     };
 

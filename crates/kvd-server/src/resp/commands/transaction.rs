@@ -53,12 +53,27 @@ pub(crate) fn multi(session: &mut Session<'_>) {
         return session.write_error(error::NESTED_MULTI);
     }
 
+    open_queue(session);
+    session.ok();
+}
+
+fn open_queue(session: &mut Session<'_>) {
     let requests = Requests::default();
     let specs = Vec::new();
     let database = session.database;
     session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false });
     session.client.info().queued = Some(0);
-    session.ok();
+}
+
+/// Queues the requests of a transaction that has begun on another member, which has sent their replies. A request that this member
+/// rejects makes EXEC fail.
+pub(crate) fn restore_queue(session: &mut Session<'_>, requests: &Requests) {
+    open_queue(session);
+    for request in requests.iter() {
+        if kvd_redis::find(&request).and_then(|spec| add(session, spec, &request)).is_err() {
+            session.fail_queue();
+        }
+    }
 }
 
 pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) {

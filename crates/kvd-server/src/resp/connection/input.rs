@@ -53,6 +53,9 @@ impl Connection<'_> {
         self.is_bulk = bytes >= READ_BYTES && self.session.server.member().is_some();
         self.session.service.traffic.received_bytes.add(bytes);
         self.timer.has_moved(bytes);
+        if let Some(notices) = &mut self.notices {
+            notices.received_bytes += bytes as u64;
+        }
     }
 
     /// Returns whether the next read needs a reservation, because the session keeps what it has read before.

@@ -1,23 +1,21 @@
 //! Decides what happens to a connection when its member loses the leadership.
 //!
-//! A planned transfer waits for the requests in flight. The connection then *moves*: its later requests, and a blocking command
-//! that has found nothing, run on the next leader. Any other loss closes the connection, and so does state that cannot move.
+//! After a planned transfer the connection *moves*: its transaction, the requests that have not run, and a blocking command that has
+//! found nothing continue on the next leader. Any other loss closes the connection, and so does state that cannot move.
 
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::task::Poll;
 
-use bytes::{Bytes, BytesMut};
 use kvd_engine::Position;
-use kvd_resp::parse::{Parser, Requests};
+use kvd_resp::parse::Parser;
 
 use super::Connection;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
-use crate::resp::proxy::{self, Handover};
-use crate::resp::service::IoBuffers;
+use crate::resp::proxy::{self, ConnectionState};
 use crate::resp::socket::Socket;
 use crate::state::ServerState;
 
@@ -28,6 +26,8 @@ pub(super) struct Mobility {
     pub(super) is_pinned: Cell<bool>,
     /// Whether the leadership has been transferred, and the connection has not reacted yet.
     must_move: Cell<bool>,
+    /// Whether the connection has an admission, so that it may be in the middle of a request.
+    is_admitted: Cell<bool>,
 }
 
 impl Mobility {
@@ -41,22 +41,32 @@ impl Mobility {
     }
 }
 
-/// Returns a proxied connection if this member is the leader, and otherwise hands it back or refuses it.
+/// Returns a proxied connection if this member is its leader, with its state if that has been sent. Otherwise hands the connection
+/// back or refuses it.
 pub(super) async fn accept_proxied(
     server: &ServerState,
-    stream: Stream,
+    mut stream: Stream,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
-) -> io::Result<Option<Stream>> {
-    let Some(member) = server.member() else { return Ok(Some(stream)) };
+) -> io::Result<Option<(Stream, Option<Box<ConnectionState>>)>> {
+    let Some(member) = server.member() else { return Ok(Some((stream, None))) };
 
-    // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
-    match (member.remote_leader(true).await, &info.marker) {
-        (Ok(None), _) => return Ok(Some(stream)),
-        (Ok(Some(_)), Some(marker)) => {
+    let mut state = None;
+    let is_leader = match info.term {
+        Some(term) => {
+            state = Some(Box::new(ConnectionState::decode(&kvd_cluster::receive(&mut stream, u32::MAX).await?)?));
+            member.accepts_forwarded(term).await
+        }
+        // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
+        None => member.remote_leader(true).await.map(|leader| leader.is_none()),
+    };
+
+    match (is_leader, &info.marker) {
+        (Ok(true), _) => return Ok(Some((stream, state))),
+        (Ok(false), Some(marker)) => {
             proxy::hand_back(&mut Socket::new(stream, timer, server), marker, None, &[]).await?
         }
-        (Ok(Some(_)), None) => {}
+        (Ok(false), None) => {}
         (Err(_), _) => proxy::refuse(server, &mut Socket::new(stream, timer, server)).await?,
     }
     Ok(None)
@@ -88,9 +98,19 @@ pub(super) async fn follow_leadership(
         }
     };
 
+    // A stalled worker can miss a whole period without the leadership, so the term is checked whenever the connection wakes.
+    let has_outlived_term = poll_fn(|_| {
+        if info.term.is_none() || !server.member().is_some_and(|member| member.leads_after(info.term)) {
+            return Poll::Pending;
+        }
+        mobility.must_move.set(true);
+        if mobility.is_admitted.get() { Poll::Ready(()) } else { Poll::Pending }
+    });
+
     tokio::select! {
         biased;
         () = must_close => Ok(()),
+        () = has_outlived_term => Ok(()),
         served = serving => served,
     }
 }
@@ -107,23 +127,32 @@ impl Connection<'_> {
         let Some(member) = self.session.server.member() else { return };
 
         self.admission = Some(member.admit().await);
-        self.mobility.is_pinned.set(true);
+        self.mobility.is_admitted.set(true);
     }
 
-    /// Lets the leadership move, unless the client is in the middle of a transaction.
+    /// Lets the leadership move, unless the client is in the middle of a transaction that cannot move with it.
     #[inline]
     pub(super) fn release_admission(&mut self) {
-        if self.admission.is_some() && self.session.queue.is_none() && self.session.watched.bytes == 0 {
-            self.admission = None;
-            self.mobility.is_pinned.set(self.session.listener.is_some());
+        if self.admission.is_some() {
+            self.mobility.is_pinned.set(!ConnectionState::can_move(&self.session));
+            if ConnectionState::can_move_transaction(&self.session) {
+                self.drop_admission();
+            }
         }
+    }
+
+    pub(super) fn drop_admission(&mut self) {
+        self.admission = None;
+        self.mobility.is_admitted.set(false);
     }
 
     /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being
     /// handed back.
+    #[inline]
     pub(super) fn note_move(&mut self) {
         if self.mobility.must_move() {
             self.session.receipt.position = Position::NONE;
+            self.session.should_close |= !ConnectionState::can_move(&self.session);
             self.mobility.must_move.set(self.session.is_proxied());
         }
     }
@@ -136,35 +165,6 @@ impl Connection<'_> {
 
         self.admit().await;
         self.mobility.must_move()
-    }
-
-    /// Continues with `handover` and the unparsed input on the leader. Returns the input that this member must serve after all,
-    /// or `None` if the connection has ended.
-    pub(super) async fn go_to_leader(
-        &mut self,
-        handover: Handover,
-        parser: &mut Parser,
-        buffers: &mut IoBuffers,
-    ) -> io::Result<Option<BytesMut>> {
-        self.release_admission();
-        self.note_move();
-        self.session.refresh_store();
-
-        let parser = std::mem::replace(parser, Parser::new(&self.session.server.config.limits));
-        let mut unexecuted = BytesMut::from(Bytes::from(handover.requests));
-        unexecuted.extend_from_slice(&parser.into_unparsed(&buffers.input));
-
-        // A proxied connection has no charge, so it must not keep the buffers of its first request.
-        buffers.input = BytesMut::new();
-        buffers.requests = Requests::default().into();
-        self.session.charge_input(unexecuted.capacity(), 0);
-
-        // Proxying a proxied connection again would add a hop with each change of leader.
-        if self.session.is_proxied() && (self.session.is_follower || self.mobility.must_move()) {
-            self.hand_back(&unexecuted).await?;
-            return Ok(None);
-        }
-        proxy::proxy(&mut self.session, &mut self.socket, self.timer, self.stopping, unexecuted, handover.is_late).await
     }
 
     /// Ends the connection between two responses. A proxied connection that must move is handed back.
@@ -183,10 +183,10 @@ impl Connection<'_> {
         self.mobility.must_move() && self.session.is_proxied() && !parser.is_skipping()
     }
 
-    /// Returns the connection to the member that proxies it. Does nothing if that member is too old to take it.
-    async fn hand_back(&mut self, unexecuted: &[u8]) -> io::Result<()> {
+    /// Returns the connection to the member that proxies it. Does nothing if that member cannot take it.
+    pub(super) async fn hand_back(&mut self, unexecuted: &[u8]) -> io::Result<()> {
         let marker = self.session.origin.and_then(|origin| origin.info.marker.as_deref());
-        let Some(marker) = marker else { return Ok(()) };
+        let Some(marker) = marker.filter(|_| ConnectionState::can_move(&self.session)) else { return Ok(()) };
 
         proxy::hand_back(&mut self.socket, marker, Some(&self.session), unexecuted).await
     }

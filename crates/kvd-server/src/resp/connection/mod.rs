@@ -7,8 +7,10 @@
 //! | `output` | Sending responses and push messages |
 //! | `overflow` | Refusing the rest of a pipeline that is too long |
 //! | `waiting` | Waiting for a blocked request |
+//! | `forwarding` | Passing a follower's connection to the leader, and taking it back |
 //! | `leadership` | Moving or closing the connection when the leader changes |
 
+mod forwarding;
 mod input;
 mod leadership;
 mod output;
@@ -29,12 +31,13 @@ use kvd_store::blocking::{self, MANY_ITEMS};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
+use self::forwarding::has_input_from;
 use self::leadership::{Mobility, accept_proxied, follow_leadership};
 use self::output::Meanwhile;
 use super::clients::Client;
 use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
-use super::proxy::Handover;
+use super::proxy::{ConnectionState, Handover, Notices, Upstream};
 use super::service::{IoBuffers, SHORT_READ_BYTES, Service};
 use super::session::login::Login;
 use super::session::{Origin, Session};
@@ -70,6 +73,10 @@ struct Connection<'s> {
     mobility: &'s Mobility,
     /// Delays a leadership transfer while requests are in flight.
     admission: Option<Admission<'s>>,
+    /// On a follower, the idle connection to the leader that has carried this client's earlier writes.
+    upstream: Option<Box<Upstream>>,
+    /// Set on the leader, if the proxying member can take this connection back.
+    notices: Option<Box<Notices>>,
     /// The number of parsed requests that an overflow of the socket has left without a reply.
     unanswered: usize,
 }
@@ -80,6 +87,8 @@ enum Event {
     Input(usize),
     /// A push message is in the client's mailbox.
     Message,
+    /// The leader has sent something for this idle connection, or has closed its side.
+    Leader { has_input: bool },
     /// The server is stopping, or the connection must be handed back.
     EndSignal,
 }
@@ -105,24 +114,26 @@ pub(crate) async fn serve(
     stopping: &watch::Receiver<bool>,
 ) -> io::Result<()> {
     let server = &*service.worker.server;
-    let stream = if info.is_forwarded {
+    let (stream, state) = if info.is_forwarded {
         // Boxed so that this future does not add to the size of every connection.
-        let Some(stream) = Box::pin(accept_proxied(server, stream, info, timer)).await? else { return Ok(()) };
-        stream
+        let Some(accepted) = Box::pin(accept_proxied(server, stream, info, timer)).await? else { return Ok(()) };
+        accepted
     } else {
-        stream
+        (stream, None)
     };
 
     let mobility = Mobility::default();
-    let serving = pin!(serve_requests(service, stream, info, timer, stopping, &mobility));
+    let serving = pin!(serve_requests(service, stream, state, info, timer, stopping, &mobility));
     let is_standalone = server.backend.get().is_some_and(|backend| backend.member().is_none());
     if is_standalone { serving.await } else { Box::pin(follow_leadership(server, info, &mobility, serving)).await }
 }
 
-/// Reads and answers requests. On shutdown, the complete requests in the input buffer still get responses.
+/// Reads and answers requests. On shutdown, the complete requests in the input buffer still get responses. `state` is what
+/// a proxying member has sent.
 async fn serve_requests(
     service: &Service,
     stream: Stream,
+    state: Option<Box<ConnectionState>>,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
     stopping: &watch::Receiver<bool>,
@@ -138,10 +149,17 @@ async fn serve_requests(
         is_bulk: false,
         mobility,
         admission: None,
+        upstream: None,
+        notices: None,
         unanswered: 0,
     };
     timer.address.set(info.address);
     timer.rests();
+    if let Some(state) = state
+        && let Err(error) = connection.adopt(*state)
+    {
+        return Box::pin(connection.socket.send(format!("-{error}\r\n").as_bytes(), false)).await;
+    }
 
     let mut parser = Parser::new(&service.worker.server.config.limits);
     let mut server_stops = pin!(stop_requested(stopping));
@@ -156,6 +174,7 @@ async fn serve_requests(
             ready = connection.socket.readable() => ready?,
             () = &mut end_signal => return connection.end(&mut parser, &[]).await,
             () = connection.session.client.wait_for_message() => {}
+            _ = has_input_from(&mut connection.upstream) => {}
         }
 
         connection.session.refresh_turn();
@@ -208,6 +227,10 @@ impl<'s> Connection<'s> {
             let bytes = match self.receive(parser, buffers, is_amid_request, end_signal).await? {
                 Event::Input(bytes) => Some(bytes),
                 Event::Message => None,
+                Event::Leader { has_input } => {
+                    let is_open = Box::pin(self.attend_to_leader(has_input, parser, buffers)).await?;
+                    return Ok(if is_open { TurnEnd::Idle } else { TurnEnd::Closed });
+                }
                 Event::EndSignal => return Ok(TurnEnd::Ending),
             };
 
@@ -235,11 +258,13 @@ impl<'s> Connection<'s> {
                 while let Some(handover) = self.serve_input(parser, buffers).await? {
                     // Boxed so that this future does not add to the size of every connection.
                     match Box::pin(self.go_to_leader(*handover, parser, buffers)).await? {
+                        Some(input) if input.is_empty() => break,
                         Some(input) => buffers.input = input,
                         None => return Ok(TurnEnd::Closed),
                     }
                 }
                 self.release_admission();
+                self.note_move();
             }
             if let Some(end) = self.reason_to_end(parser) {
                 return Ok(end);
@@ -258,7 +283,8 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Reserves the memory for the next read if necessary, and reads. A push message ends the wait only between two requests.
+    /// Reserves the memory for the next read if necessary, and reads. A push message or the leader ends the wait only between
+    /// two requests.
     #[inline]
     async fn receive(
         &mut self,
@@ -276,6 +302,7 @@ impl<'s> Connection<'s> {
         }
 
         let read_bytes = self.read_bytes();
+        let watches_leader = self.upstream.is_some() && !is_amid_request;
         let read = async {
             match parser.large() {
                 Some(mut rest) => self.socket.read_buf(&mut rest).await,
@@ -287,6 +314,7 @@ impl<'s> Connection<'s> {
         };
         tokio::select! {
             biased;
+            has_input = has_input_from(&mut self.upstream), if watches_leader => Ok(Event::Leader { has_input }),
             bytes = read => bytes.map(Event::Input),
             () = end_signal => Ok(Event::EndSignal),
             () = self.session.client.wait_for_message(), if !is_amid_request => Ok(Event::Message),
@@ -326,7 +354,7 @@ impl<'s> Connection<'s> {
 
     /// Answers the rest of an overflowing pipeline with `error`, and ends the connection.
     async fn refuse_rest(&mut self, parser: &mut Parser, buffers: &mut IoBuffers, error: &str) -> io::Result<()> {
-        self.admission = None;
+        self.drop_admission();
         self.session.end_transaction();
         self.session.settle();
 
@@ -351,15 +379,22 @@ impl<'s> Connection<'s> {
             self.session.refresh_store();
             if self.needs_admission() {
                 Box::pin(self.admit()).await;
-                self.note_move();
                 self.session.refresh_store();
+            }
+            self.note_move();
+            if self.upstream.is_some() && !self.session.is_follower {
+                self.set_upstream(None);
             }
             self.session.resume();
 
             let was_unauthenticated = self.session.login.is_unauthenticated();
             let parsed = self.parse(parser, buffers);
             let has_requests = !buffers.requests.is_empty();
-            let handover = self.execute(parser, buffers).await?;
+            let mut handover = if self.must_hand_back(parser) {
+                Some(Handover::new(None, &buffers.requests, 0..buffers.requests.len(), false))
+            } else {
+                self.execute(parser, buffers).await?
+            };
 
             if buffers.requests.arguments() > 8 * MANY_ITEMS {
                 Box::pin(blocking::free(std::mem::take(&mut buffers.requests))).await;
@@ -379,6 +414,9 @@ impl<'s> Connection<'s> {
                 Box::pin(self.session.set_muted(self.session.replies.mode != ReplyMode::On)).await;
             }
 
+            if parsed == Ok(true) && self.should_stream_request(parser, &buffers.input) {
+                handover.get_or_insert_default();
+            }
             if handover.is_some() {
                 self.send(Meanwhile::ContinueOrMove).await?;
                 // After an overflow, the leader would not know which requests are unanswered.
@@ -393,6 +431,9 @@ impl<'s> Connection<'s> {
             let may_send_later = self.session.is_follower && number % FOLLOWER_RESPONSES_MAX != 0;
             if may_send_later && parsed == Ok(false) && !self.must_stop_executing() {
                 continue;
+            }
+            if self.notices.is_some() && parsed == Ok(true) {
+                self.offer_return(parser, &buffers.input);
             }
             if self.session.listener.is_some() {
                 self.deliver().await?;

@@ -48,7 +48,7 @@ impl Connection<'_> {
     /// Removes what the client must not get. An unknown outcome ends the output and the connection, because clients know how to
     /// recover from a closed connection, but treat an error as final.
     #[inline]
-    fn review_output(&mut self) {
+    pub(super) fn review_output(&mut self) {
         let session = &mut self.session;
         let unknown_outcome_at = session.review_errors();
         session.discard_muted();

@@ -29,6 +29,12 @@ impl<'s> Connection<'s> {
         // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
         let is_deliberate = self.session.last_command.is_some_and(|spec| spec.flags.has(Flags::AWAITS_FOLLOWERS));
         let movable = blocked.movable.take();
+        if movable.is_none() {
+            if self.mobility.must_move() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            self.mobility.is_pinned.set(true);
+        }
 
         let mut has_waited = false;
         loop {

@@ -9,9 +9,11 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::OptionFuture;
 use kvd_engine::LastAttempt;
+use kvd_resp::error::NO_LEADER;
 use kvd_resp::parse::Requests;
-use kvd_store::{Store, blocking, locked};
+use kvd_store::{Member, Store, blocking, locked};
 use kvd_types::scratch;
 use tokio::time::timeout_at;
 
@@ -136,6 +138,7 @@ pub(crate) async fn run(
             Err(_) => Stop::Time,
         },
         Some(_) = async { Some(kills.as_mut()?.changed().await) } => Stop::Refused(KILLED.into()),
+        Some(()) = OptionFuture::from(store.member().map(Member::wait_for_refusal)) => Stop::Refused(NO_LEADER.into()),
     };
 
     drop(connection_handle);

@@ -1,59 +1,51 @@
 //! Proxies RESP connections from a follower to the leader.
 //!
-//! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, it
-//! starts proxying the whole connection byte for byte. After a planned transfer, the former leader hands the connection back.
-//! After any other change of leader, the connection is closed and the client must reconnect.
+//! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, it starts
+//! relaying the connection byte for byte. It takes the connection back as soon as the leader has served everything and keeps no
+//! transaction or subscription for it. The connection to the leader stays open for the next write.
+//!
+//! After a planned transfer, the former leader hands the connection back with the requests that it has not executed. After any
+//! other change of leader, a connection that is being relayed is closed. `kvd-cluster/tests/forwarding` has a model.
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `upstream` | Opening the connection to the leader |
 //! | `relay` | Copying the bytes in both directions |
-//! | `hand_back` | Returning a connection to the proxying member |
+//! | `hand_back` | The leader's messages that return a connection |
 //! | `state` | The state that moves with a connection |
 
 mod hand_back;
 mod relay;
 mod state;
+mod upstream;
 
 use std::io;
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::BytesMut;
-use kvd_cluster::{Client, Leader, Outgoing, Purpose};
+use kvd_resp::error::NO_LEADER;
 use kvd_resp::parse::Requests;
-use kvd_store::{NO_LEADER, StoreError};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use kvd_store::Member;
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 
-pub(crate) use self::hand_back::hand_back;
-use self::hand_back::{Marker, take_back};
+use self::hand_back::take_back;
+pub(crate) use self::hand_back::{Notices, hand_back};
 use self::relay::Relay;
-use self::state::ConnectionState;
+pub(crate) use self::state::ConnectionState;
+use self::state::encode_request;
+use self::upstream::Opened;
+pub(crate) use self::upstream::Upstream;
 use super::session::Session;
 use super::session::blocked::MovableRequest;
 use super::socket::Socket;
+use crate::net::liveness::abandon;
 use crate::net::stopping::stop_requested;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::{ServerState, State};
 
-/// How long the leader may take to acknowledge the replayed connection state.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An ECHO payload that marks the end of the responses to the replayed connection state.
-const END_OF_REPLAY: &[u8] = b"the client's own requests follow";
-
-/// Appends a request to `to` as a RESP array.
-fn encode_request<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item = &'a [u8]>) {
-    to.extend(format!("*{}\r\n", arguments.len()).into_bytes());
-    for argument in arguments {
-        to.extend(format!("${}\r\n", argument.len()).into_bytes());
-        to.reserve(argument.len() + 2);
-        to.extend_from_slice(argument);
-        to.extend_from_slice(b"\r\n");
-    }
-}
-
 /// The parsed requests that must run on another member.
+#[derive(Default)]
 pub(crate) struct Handover {
     /// The encoded requests.
     pub(crate) requests: Vec<u8>,
@@ -80,117 +72,102 @@ impl Handover {
     }
 }
 
-/// The leader's response to the replayed connection state.
-#[derive(Debug, PartialEq)]
-enum Replayed {
-    Accepted,
-    /// The leader has sent this error.
-    Rejected(Vec<u8>),
-    /// The member is no longer the leader.
-    HandedBack,
+/// The result of proxying a connection.
+pub(super) enum Proxied {
+    /// The leader has answered all requests, and this member continues with the next ones.
+    Returned(Box<Upstream>),
+    /// The leader has changed. This member must route this input, which may be empty, and then that of the socket.
+    Moved(BytesMut),
+    Ended,
 }
 
-/// Proxies a connection to the leader, starting with the requests in `input`.
-///
-/// Returns the input that this member must serve, because it is the leader or the connection was handed back. Returns `None`
-/// if the connection has ended. If no leader is found in time, sends an error and fails.
-pub(super) async fn proxy(
-    session: &mut Session<'_>,
-    socket: &mut Socket<'_>,
-    timer: &ConnectionTimer,
-    stopping: &watch::Receiver<bool>,
-    input: BytesMut,
-    is_late: bool,
-) -> io::Result<Option<BytesMut>> {
-    let Some(member) = session.server.member() else { return Ok(Some(input)) };
-    let Some(origin) = session.origin else { return Ok(Some(input)) };
-    if session.listener.is_some() {
-        return Err(io::Error::other("cannot move subscriptions or tracked keys to another member"));
-    }
-
-    let marker = Marker::random()?;
-    let purpose = Purpose::Resp(Client { marker: Some(marker.0.clone()), ..origin.info.client() });
-    let connected = if is_late { Err(StoreError::NoLeader) } else { member.connect(false, &purpose).await };
-    let Ok(connected) = connected else {
-        refuse(session.server, socket).await?;
-        return Err(io::Error::other("the cluster has no leader"));
-    };
-    let Some((leader, mut upstream)) = connected else { return Ok(Some(input)) };
-
-    match replay_state(session, &mut upstream, &marker).await? {
-        Replayed::Accepted => {}
-        Replayed::HandedBack => {
-            member.wait_leader_change_briefly(&leader).await;
-            return Ok(Some(input));
-        }
-        Replayed::Rejected(error) => {
-            socket.send(&error, false).await?;
-            socket.shutdown().await?;
-            return Err(io::Error::other("the leader rejected the client's token or database"));
-        }
-    }
-    timer.delegate_authentication(!session.login.is_unauthenticated());
-    timer.request_begins();
-
-    let mut unsent = BytesMut::from(session.replies.restoring_request());
-    unsent.unsplit(input);
-    session.client.info().is_proxied = true;
-    let release_input = || session.charge_input(0, 0);
-    let mut relay = Relay::new(&marker, timer, unsent);
-    tokio::select! {
-        relayed = relay.run(socket, &mut upstream, release_input, stop_requested(stopping)) => relayed?,
-        () = member.wait_leader_change_with_grace(&leader) => {}
-    }
-    let grace = member.cluster().election_timeout();
-    let is_still_leader = || matches!(member.leader(), Leader::Remote(current) if current == leader);
-    let Some(mut returned) = Box::pin(relay.finish(socket, &mut upstream, grace, is_still_leader)).await? else {
-        return Ok(None);
-    };
-
-    session.client.info().is_proxied = false;
-    take_back(session, &mut returned)?;
-    timer.delegate_authentication(!session.login.is_unauthenticated());
-    socket.unread(returned);
-    member.wait_leader_change_briefly(&leader).await;
-    Ok(Some(BytesMut::new()))
+/// The client's side of a connection that is about to be proxied.
+pub(super) struct Downstream<'a, 's> {
+    pub(super) session: &'a mut Session<'s>,
+    pub(super) socket: &'a mut Socket<'s>,
+    pub(super) timer: &'s ConnectionTimer,
+    pub(super) stopping: &'s watch::Receiver<bool>,
 }
 
-/// Recreates a connection's state on the leader.
-async fn replay_state(session: &Session<'_>, upstream: &mut Outgoing, marker: &Marker) -> io::Result<Replayed> {
-    let mut requests = ConnectionState::of(session).requests();
-    if requests.is_empty() {
-        return Ok(Replayed::Accepted);
-    }
+impl Downstream<'_, '_> {
+    /// Proxies the connection to the leader, starting with the requests in `input`. Uses `upstream` if it still leads there. If
+    /// no leader is found in time, sends an error and fails.
+    pub(super) async fn proxy(
+        &mut self,
+        upstream: Option<Box<Upstream>>,
+        input: BytesMut,
+        is_late: bool,
+    ) -> io::Result<Proxied> {
+        let server = self.session.server;
+        let Some(member) = server.member() else { return Ok(Proxied::Moved(input)) };
 
-    encode_request(&mut requests, [b"ECHO", END_OF_REPLAY].into_iter());
-    upstream.write_all(&requests).await?;
-    upstream.flush().await?;
-
-    let replayed = tokio::time::timeout(REPLAY_TIMEOUT, skip_replay_responses(upstream, marker)).await;
-    replayed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-}
-
-/// Discards the responses to the replayed state.
-async fn skip_replay_responses(upstream: &mut (impl AsyncRead + Unpin), marker: &Marker) -> io::Result<Replayed> {
-    let last_response = [END_OF_REPLAY, b"\r\n"].concat();
-    let mut received = Vec::new();
-
-    // No further request has been sent, so only the marker can follow the last response.
-    while !received.ends_with(&last_response) {
-        if upstream.read_buf(&mut received).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if marker.find(&received).is_some() {
-            return Ok(Replayed::HandedBack);
-        }
-
-        // An older leader rejects SELECT. Ignoring that error would make the client write to database 0.
-        let mut lines = received.split_inclusive(|byte| *byte == b'\n');
-        if let Some(error) = lines.find(|line| line.starts_with(b"-") && line.ends_with(b"\n")) {
-            return Ok(Replayed::Rejected(error.to_vec()));
+        let opened = match upstream.filter(|upstream| member.is_current(&upstream.leader)) {
+            _ if is_late => Opened::NoLeader,
+            Some(upstream) => Opened::Connected(upstream),
+            None => Box::pin(Upstream::open(self.session, member)).await?,
+        };
+        match opened {
+            Opened::Connected(upstream) => self.relay(member, upstream, input).await,
+            Opened::LeaderChanged => Ok(Proxied::Moved(input)),
+            Opened::NoLeader => {
+                refuse(server, self.socket).await?;
+                Err(io::Error::other("the cluster has no leader"))
+            }
+            Opened::Rejected(error) => {
+                self.socket.send(&error, false).await?;
+                self.socket.shutdown().await?;
+                Err(io::Error::other("the leader rejected the client's token or database"))
+            }
         }
     }
-    Ok(Replayed::Accepted)
+
+    async fn relay(&mut self, member: &Member, mut upstream: Box<Upstream>, input: BytesMut) -> io::Result<Proxied> {
+        let Downstream { session, socket, timer, stopping } = self;
+        let Upstream { leader, stream, marker, relayed_bytes } = &mut *upstream;
+        timer.delegate_authentication(!session.login.is_unauthenticated());
+        timer.request_begins();
+
+        // A replayed state lacks the reply mode.
+        let mut unsent = BytesMut::from(if leader.term.is_none() { session.replies.restoring_request() } else { b"" });
+        unsent.unsplit(input);
+        session.client.info().is_proxied = true;
+
+        let mut relay = Relay::new(marker, timer, unsent, *relayed_bytes);
+        loop {
+            let release_input = || session.charge_input(0, 0);
+            let is_served = tokio::select! {
+                biased;
+                is_served = relay.run(socket, stream, release_input, stop_requested(stopping)) => is_served?,
+                () = member.wait_leader_change_with_grace(&leader.peer) => {
+                    abandon(stream);
+                    false
+                }
+            };
+            if !is_served {
+                break;
+            }
+
+            // The leader keeps a client whose token this member does not have.
+            let state = relay.state()?;
+            if state.as_ref().is_none_or(|state| state.is_accepted_by(session)) {
+                *relayed_bytes = relay.relayed_bytes();
+                take_back(session, state)?;
+                timer.delegate_authentication(!session.login.is_unauthenticated());
+                drop(relay);
+                return Ok(Proxied::Returned(upstream));
+            }
+        }
+
+        let grace = member.cluster().election_timeout();
+        let finishing = relay.finish(socket, stream, grace, || member.follows(&leader.peer));
+        let Some((state, unexecuted)) = Box::pin(finishing).await? else { return Ok(Proxied::Ended) };
+
+        take_back(session, state)?;
+        timer.delegate_authentication(!session.login.is_unauthenticated());
+        socket.unread(unexecuted);
+        member.wait_leader_change_briefly(&leader.peer).await;
+        Ok(Proxied::Moved(BytesMut::new()))
+    }
 }
 
 /// Closes a connection that has found no leader. The client gets an error, unless the cause is that this server stops.
@@ -199,24 +176,4 @@ pub(super) async fn refuse(server: &ServerState, client: &mut Socket<'_>) -> io:
         client.send(format!("-{NO_LEADER}\r\n").as_bytes(), false).await?;
     }
     client.shutdown().await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn replay_reports_an_error_or_the_marker_after_other_responses() {
-        let marker = Marker::random().unwrap();
-        let error = b"-ERR DB index is out of range\r\n".as_slice();
-
-        for (response, expected) in [
-            (error, Replayed::Rejected(error.to_vec())),
-            (b"+OK\r\n", Replayed::Accepted),
-            (marker.0.as_bytes(), Replayed::HandedBack),
-        ] {
-            let responses = [b"+OK\r\n", response, b"$32\r\n", END_OF_REPLAY, b"\r\n"].concat();
-            assert_eq!(skip_replay_responses(&mut &responses[..], &marker).await.unwrap(), expected);
-        }
-    }
 }

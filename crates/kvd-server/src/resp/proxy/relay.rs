@@ -3,6 +3,7 @@
 //! While the leader stays the same, it keeps the backlog of a client that does not read. When the leader changes, this member
 //! takes that backlog over.
 
+use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,7 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::hand_back::Marker;
+use super::hand_back::{Marker, Message};
+use super::state::ConnectionState;
 use crate::net::closings::Reason;
 use crate::net::timeouts::ConnectionTimer;
 use crate::resp::socket::{Socket, enqueue, read_step};
@@ -30,6 +32,8 @@ pub(super) struct Relay<'a> {
     timer: &'a ConnectionTimer,
     /// The requests that have been read but not written.
     unsent: BytesMut,
+    /// The length of all requests that have been read for this connection to the leader.
+    relayed_bytes: Cell<u64>,
     responses: Responses<'a>,
 }
 
@@ -37,8 +41,12 @@ pub(super) struct Relay<'a> {
 struct Responses<'a> {
     marker: &'a Marker,
     received: BytesMut,
-    /// The length of the start of `received` that is certain to precede the marker.
+    /// The length of the start of `received` that is certain to consist of responses.
     ready_len: usize,
+    /// The served length in the latest notice, until it has been compared.
+    served_bytes: Option<u64>,
+    /// The latest state that a notice has reported.
+    state: Option<Vec<u8>>,
     charge: Charge,
     end: Option<End>,
 }
@@ -51,12 +59,29 @@ enum End {
 }
 
 impl<'a> Relay<'a> {
-    pub(super) fn new(marker: &'a Marker, timer: &'a ConnectionTimer, unsent: BytesMut) -> Relay<'a> {
-        Relay { timer, unsent, responses: Responses::new(marker, timer) }
+    /// `earlier_bytes` is the length of the requests that the connection to the leader has carried before.
+    pub(super) fn new(
+        marker: &'a Marker,
+        timer: &'a ConnectionTimer,
+        unsent: BytesMut,
+        earlier_bytes: u64,
+    ) -> Relay<'a> {
+        let relayed_bytes = Cell::new(earlier_bytes + unsent.len() as u64);
+        Relay { timer, unsent, relayed_bytes, responses: Responses::new(marker, timer) }
     }
 
-    /// Relays until the responses end or the requests cannot be sent. The future can be dropped at any time, and
-    /// [`Relay::finish`] must follow in either case.
+    pub(super) fn relayed_bytes(&self) -> u64 {
+        self.relayed_bytes.get()
+    }
+
+    /// Returns the connection's state on the leader, if that has changed.
+    pub(super) fn state(&self) -> io::Result<Option<ConnectionState>> {
+        self.responses.state.as_deref().map(ConnectionState::decode).transpose()
+    }
+
+    /// Relays until the client has all its responses and the leader does not need the connection, and then returns `true`. Also
+    /// stops if the responses end or the requests cannot be sent. [`Relay::finish`] must then follow, as it must if the future is
+    /// dropped.
     ///
     /// Once `stop` completes, no more requests are relayed, but the responses to the earlier ones still are. `on_sent` is called
     /// when the first requests have been sent.
@@ -66,13 +91,14 @@ impl<'a> Relay<'a> {
         leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
         on_sent: impl FnOnce(),
         stop: impl Future<Output = ()>,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let (mut from_client, mut to_client) = tokio::io::split(client);
         let (mut from_leader, mut to_leader) = tokio::io::split(leader);
 
+        let note_read = |bytes| self.relayed_bytes.update(|earlier| earlier + bytes as u64);
         let sending = async {
             let sent = tokio::select! {
-                sent = relay_requests(&mut from_client, &mut to_leader, &mut self.unsent, on_sent, self.timer) => sent,
+                sent = relay_requests(&mut from_client, &mut to_leader, &mut self.unsent, on_sent, note_read, self.timer) => sent,
                 () = stop => Ok(()),
             };
             // The leader finishes the requests that it has received, and then closes its side.
@@ -82,23 +108,23 @@ impl<'a> Relay<'a> {
             }
         };
         tokio::select! {
-            relayed = self.responses.relay(&mut from_leader, &mut to_client) => relayed,
-            () = sending => Ok(()),
+            is_served = self.responses.relay(&mut from_leader, &mut to_client, &self.relayed_bytes) => is_served,
+            () = sending => Ok(false),
         }
     }
 
     /// Relays the remaining responses, for as long as the leader sends them without pausing for `grace`.
     ///
-    /// If the leader hands the connection back, returns the bytes that follow the marker, and then the requests that have not
-    /// been sent. Otherwise closes the connection.
+    /// If the leader hands the connection back, returns its state if that has changed, and all requests that have not been
+    /// executed. Otherwise closes the connection.
     pub(super) async fn finish(
         self,
         client: &mut Socket<'_>,
         leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
         grace: Duration,
         is_still_leader: impl Fn() -> bool,
-    ) -> io::Result<Option<Output>> {
-        let Relay { timer, unsent, mut responses } = self;
+    ) -> io::Result<Option<(Option<ConnectionState>, Output)>> {
+        let Relay { timer, unsent, mut responses, .. } = self;
 
         // The leader has had its time. If it had to wait for the client, its next responses have already arrived.
         let mut remaining_grace = grace / 10;
@@ -134,32 +160,75 @@ impl<'a> Relay<'a> {
         };
         tokio::try_join!(to_leader.shutdown(), receiving)?;
 
+        // This state has no transaction, and so is far shorter than the first piece.
+        let mut decoder = minicbor::Decoder::new(returned.chunk());
+        let state = match decoder.decode().map_err(io::Error::other)? {
+            None => responses.state.as_deref().map(ConnectionState::decode).transpose()?,
+            state => state,
+        };
+        let state_len = decoder.position();
+        returned.advance(state_len);
+
         returned.append(unsent.into());
-        Ok(Some(returned))
+        Ok(Some((state, returned)))
     }
 }
 
 impl<'a> Responses<'a> {
     fn new(marker: &'a Marker, timer: &ConnectionTimer) -> Responses<'a> {
-        Responses { marker, received: BytesMut::new(), ready_len: 0, charge: timer.account.charge(), end: None }
+        Responses {
+            marker,
+            received: BytesMut::new(),
+            ready_len: 0,
+            served_bytes: None,
+            state: None,
+            charge: timer.account.charge(),
+            end: None,
+        }
     }
 
     /// Reads from the leader once, and returns the number of bytes.
     async fn receive(&mut self, leader: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
         let bytes = read_charged(leader, &mut self.received, &mut self.charge).await?;
-        let marker_at = self.marker.find(&self.received);
-
-        self.ready_len = marker_at.unwrap_or_else(|| self.received.len() - self.marker.incomplete_len(&self.received));
-        self.end = if bytes == 0 { Some(End::Closed) } else { marker_at.map(|_| End::Marker) };
+        self.end = if bytes == 0 { Some(End::Closed) } else { self.take_notices() };
         Ok(bytes)
     }
 
-    /// Copies responses until their end has been received. The last of them can remain.
+    /// Removes the complete notices from the received bytes, and finds the end of the responses among the rest.
+    fn take_notices(&mut self) -> Option<End> {
+        loop {
+            let unchecked = &self.received[self.ready_len..];
+            let Some(marker_at) = self.marker.find(unchecked) else {
+                self.ready_len = self.received.len() - self.marker.incomplete_len(unchecked);
+                return None;
+            };
+
+            self.ready_len += marker_at;
+            let message_at = self.ready_len + self.marker.0.len();
+            let (served_bytes, state, len) = match Message::parse(&self.received[message_at..]) {
+                Message::Incomplete => return None,
+                Message::HandBack => return Some(End::Marker),
+                Message::Notice { served_bytes, state, len } => (served_bytes, state, len),
+            };
+            self.served_bytes = Some(served_bytes);
+            if !state.is_empty() {
+                self.state = Some(state.to_vec());
+            }
+
+            let later_len = self.received.len() - (message_at + len);
+            self.received.copy_within(message_at + len.., self.ready_len);
+            self.received.truncate(self.ready_len + later_len);
+        }
+    }
+
+    /// Copies responses until the leader has served all `relayed_bytes`, and then returns `true`. Also stops when the end of the
+    /// responses has been received, of which the last can remain.
     async fn relay(
         &mut self,
         leader: &mut (impl AsyncRead + Unpin),
         client: &mut (impl AsyncWrite + Unpin),
-    ) -> io::Result<()> {
+        relayed_bytes: &Cell<u64>,
+    ) -> io::Result<bool> {
         while self.end.is_none() {
             while self.ready_len > 0 {
                 let bytes = client.write(&self.received[..self.ready_len]).await?;
@@ -170,12 +239,15 @@ impl<'a> Responses<'a> {
                 self.ready_len -= bytes;
             }
             client.flush().await?;
+            if self.served_bytes.take() == Some(relayed_bytes.get()) && self.received.is_empty() {
+                return Ok(true);
+            }
 
             self.received = BytesMut::from(&self.received[..]);
             self.charge.set(0);
             self.receive(leader).await?;
         }
-        Ok(())
+        Ok(false)
     }
 }
 
@@ -186,6 +258,7 @@ async fn relay_requests(
     leader: &mut (impl AsyncWrite + Unpin),
     unsent: &mut BytesMut,
     on_sent: impl FnOnce(),
+    on_read: impl Fn(usize),
     timer: &ConnectionTimer,
 ) -> io::Result<()> {
     leader.write_all_buf(unsent).await?;
@@ -198,10 +271,12 @@ async fn relay_requests(
         charge.set(0);
         leader.flush().await?;
 
-        match read_charged(client, unsent, &mut charge).await? {
-            0 => return Ok(()),
-            bytes => timer.has_progressed(bytes),
+        let bytes = read_charged(client, unsent, &mut charge).await?;
+        if bytes == 0 {
+            return Ok(());
         }
+        on_read(bytes);
+        timer.has_progressed(bytes);
     }
 }
 
@@ -226,7 +301,6 @@ async fn read_charged(
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::pin::pin;
     use std::rc::Rc;
     use std::sync::Arc;
@@ -237,6 +311,7 @@ mod tests {
 
     use super::*;
     use crate::net::timeouts::Timeouts;
+    use crate::resp::proxy::hand_back::notice;
 
     fn new_timer() -> Rc<ConnectionTimer> {
         let clock = Rc::new(Cell::new(Instant::now()));
@@ -250,7 +325,8 @@ mod tests {
         let (mut leader, mut from_leader) = tokio::io::duplex(READ_BYTES);
         let (mut client, mut to_client) = tokio::io::duplex(READ_BYTES / 2);
         let mut responses = Responses::new(&marker, &timer);
-        let mut relaying = pin!(responses.relay(&mut from_leader, &mut to_client));
+        let relayed_bytes = Cell::new(0);
+        let mut relaying = pin!(responses.relay(&mut from_leader, &mut to_client, &relayed_bytes));
 
         leader.write_all(&[b'\n'; READ_BYTES]).await.unwrap();
         assert!(relaying.as_mut().now_or_never().is_none());
@@ -273,7 +349,7 @@ mod tests {
             let mut leader = tokio::io::AsyncReadExt::chain(&stream[..split], &stream[split..]);
             let mut relayed = Vec::new();
             let mut rest = Responses::new(&marker, &timer);
-            rest.relay(&mut leader, &mut relayed).await.unwrap();
+            assert!(!rest.relay(&mut leader, &mut relayed, &Cell::new(0)).await.unwrap());
             assert_eq!(rest.end, Some(End::Marker));
 
             relayed.extend_from_slice(&rest.received[..rest.ready_len]);
@@ -282,6 +358,24 @@ mod tests {
 
             assert_eq!(relayed, responses.as_bytes(), "split at {split}");
             assert_eq!(returned, b"rest", "split at {split}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_notice_for_all_requests_ends_the_relay_wherever_the_stream_is_split() {
+        let timer = new_timer();
+        let marker = Marker::random().unwrap();
+        let notices = [notice(&marker.0, 10, b"state"), notice(&marker.0, 20, b"")];
+        let stream = [b"+OK\r\n", &notices[0][..], b":1\r\n", &notices[1]].concat();
+
+        for split in 0..stream.len() {
+            let mut leader = tokio::io::AsyncReadExt::chain(&stream[..split], &stream[split..]);
+            let mut relayed = Vec::new();
+            let mut responses = Responses::new(&marker, &timer);
+
+            assert!(responses.relay(&mut leader, &mut relayed, &Cell::new(20)).await.unwrap(), "split at {split}");
+            assert_eq!(relayed, b"+OK\r\n:1\r\n", "split at {split}");
+            assert_eq!(responses.state.as_deref(), Some(&b"state"[..]), "split at {split}");
         }
     }
 }

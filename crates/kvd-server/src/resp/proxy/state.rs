@@ -1,19 +1,33 @@
 //! The state of a connection that moves between members.
 
-use kvd_engine::Position;
+use std::io;
+
 use kvd_redis::{Credentials, ReplyMode};
 use kvd_resp::encode::Protocol;
-use kvd_rest::reads::Reads;
+use kvd_resp::parse::Requests;
+use kvd_store::WatchedKey;
 use kvd_types::Database;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::encode_request;
+use crate::resp::commands::transaction::restore_queue;
 use crate::resp::session::Session;
+use crate::resp::session::login::client_credentials;
 
-/// The settings of a client's connection. Transactions, subscriptions and tracked keys cannot move.
+/// Appends a request to `to` as a RESP array.
+pub(super) fn encode_request<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item = &'a [u8]>) {
+    to.extend(format!("*{}\r\n", arguments.len()).into_bytes());
+    for argument in arguments {
+        to.extend(format!("${}\r\n", argument.len()).into_bytes());
+        to.reserve(argument.len() + 2);
+        to.extend_from_slice(argument);
+        to.extend_from_slice(b"\r\n");
+    }
+}
+
+/// The settings and the transaction of a client's connection. Subscriptions and tracked keys cannot move.
 #[derive(Encode, Decode)]
-pub(super) struct ConnectionState {
+pub(crate) struct ConnectionState {
     #[n(0)]
     user: Option<ByteVec>,
     #[n(1)]
@@ -32,9 +46,85 @@ pub(super) struct ConnectionState {
     mutes_replies: bool,
     #[n(8)]
     skips_reply: bool,
+    /// Older members send no transaction, and must not get one.
+    #[n(9)]
+    transaction: Option<Transaction>,
+}
+
+/// The state of WATCH and MULTI. A revision means the same on all members.
+#[derive(Encode, Decode)]
+struct Transaction {
+    #[n(0)]
+    watched: Vec<WatchedKey>,
+    /// The arguments of each queued request, or `None` before MULTI.
+    #[n(1)]
+    queued: Option<Vec<Vec<ByteVec>>>,
+    #[n(2)]
+    has_failed: bool,
+}
+
+impl Transaction {
+    fn of(session: &Session<'_>) -> Transaction {
+        let queue = session.queue.as_ref();
+        let copy = |argument: &[u8]| ByteVec::from(argument.to_vec());
+
+        Transaction {
+            watched: session.watched.checks().map(WatchedKey::of).collect(),
+            queued: queue
+                .map(|queue| queue.requests.iter().map(|request| request.from(0).map(copy).collect()).collect()),
+            has_failed: queue.is_some_and(|queue| queue.has_failed),
+        }
+    }
+
+    fn restore(self, session: &mut Session<'_>) -> Result<(), &'static str> {
+        for key in &self.watched {
+            let added = session.watched.add(key.check(), &session.server.config.resp_limits);
+            added.map_err(|_| "ERR the watched keys exceed the limits of another member")?;
+        }
+
+        if let Some(queued) = self.queued {
+            let mut arguments = Vec::new();
+            let mut ends = Vec::new();
+            for request in &queued {
+                arguments.extend(request.iter().map(|argument| argument.as_slice()));
+                ends.push(arguments.len());
+            }
+
+            let mut requests = Requests::default();
+            requests.copy(&arguments, &ends);
+            restore_queue(session, &requests);
+        }
+        if self.has_failed {
+            session.fail_queue();
+        }
+        Ok(())
+    }
 }
 
 impl ConnectionState {
+    /// Returns whether another member can take over everything that a session holds.
+    pub(crate) fn can_move(session: &Session<'_>) -> bool {
+        session.listener.is_none() && ConnectionState::can_move_transaction(session)
+    }
+
+    /// Returns `false` if the session has a transaction that is too large, or that the other member would not understand.
+    #[inline]
+    pub(crate) fn can_move_transaction(session: &Session<'_>) -> bool {
+        let is_understood = || match session.origin.filter(|origin| origin.info.is_forwarded) {
+            Some(origin) => origin.info.term.is_some(),
+            None => session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms()),
+        };
+        !session.is_in_transaction() || session.has_small_transaction() && is_understood()
+    }
+
+    pub(super) fn encode(session: &Session<'_>) -> Vec<u8> {
+        minicbor::to_vec(ConnectionState::of(session)).expect("writing to memory cannot fail")
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<ConnectionState> {
+        minicbor::decode(bytes).map_err(io::Error::other)
+    }
+
     pub(super) fn of(session: &Session<'_>) -> ConnectionState {
         let credentials = session.login.credentials.as_ref();
         let info = session.client.info();
@@ -49,10 +139,11 @@ impl ConnectionState {
             library_version: info.lib_version.clone(),
             mutes_replies: session.replies.mode == ReplyMode::Off,
             skips_reply: session.replies.mode == ReplyMode::Skip,
+            transaction: session.is_in_transaction().then(|| Transaction::of(session)),
         }
     }
 
-    /// Returns the requests that create this state on a new connection to the leader, except for the reply mode.
+    /// Returns the requests that create these settings on a new connection to the leader, except for the reply mode.
     pub(super) fn requests(&self) -> Vec<u8> {
         let mut requests = Vec::new();
         let mut push = |arguments: &[&[u8]]| encode_request(&mut requests, arguments.iter().copied());
@@ -84,25 +175,35 @@ impl ConnectionState {
         requests
     }
 
-    /// Gives a session this state. Fails if the credentials are no longer valid.
-    pub(super) fn restore(self, session: &mut Session<'_>) -> Result<(), &'static str> {
-        session.set_login(None);
-        if let Some(password) = &self.password {
-            let user = self.user.as_ref().map(|user| user.as_slice());
-            session.authenticate(Credentials { user, password })?;
+    fn credentials(&self) -> Option<Credentials<'_>> {
+        Some(Credentials { user: self.user.as_ref().map(|user| user.as_slice()), password: self.password.as_ref()? })
+    }
+
+    fn has_login_of(&self, session: &Session<'_>) -> bool {
+        self.credentials().map(client_credentials) == session.login.credentials
+    }
+
+    /// Returns whether a session's member would accept the credentials.
+    pub(super) fn is_accepted_by(&self, session: &Session<'_>) -> bool {
+        self.has_login_of(session) || self.credentials().is_none_or(|credentials| session.knows(credentials))
+    }
+
+    /// Gives a session this state. Returns the Redis error text if the credentials are no longer valid.
+    pub(crate) fn restore(self, session: &mut Session<'_>) -> Result<(), &'static str> {
+        if !self.has_login_of(session) {
+            session.set_login(None);
+            if let Some(credentials) = self.credentials() {
+                session.authenticate(credentials)?;
+            }
         }
 
-        session.select(Database::new(self.database).ok_or("the database does not exist")?);
+        session.select(Database::new(self.database).ok_or("ERR DB index is out of range")?);
         session.replies.muted_from = None;
         session.replies.mode = match (self.mutes_replies, self.skips_reply) {
             (true, _) => ReplyMode::Off,
             (false, true) => ReplyMode::Skip,
             (false, false) => ReplyMode::On,
         };
-
-        // The client has written through the leader, so it must not read older data here.
-        session.receipt.reads = Reads::Linearizable;
-        session.receipt.position = Position::NONE;
 
         let protocol = if self.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         session.output.set_protocol(protocol);
@@ -111,6 +212,9 @@ impl ConnectionState {
         info.name = self.name;
         info.lib_name = self.library_name;
         info.lib_version = self.library_version;
-        Ok(())
+        drop(info);
+
+        session.end_transaction();
+        self.transaction.map_or(Ok(()), |transaction| transaction.restore(session))
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Login {
     /// The authenticator's version when this identity was looked up.
     version: u64,
     until: Instant,
-    /// The credentials of AUTH, which are replayed if the connection is proxied to the leader.
+    /// The credentials of AUTH, which are sent again if the connection is proxied to the leader.
     pub(crate) credentials: Option<ClientCredentials>,
 }
 
@@ -103,6 +103,12 @@ impl Session<'_> {
                 Login::authenticated(authenticator.find_by_hash(&token.hash, self.now())?, authenticator, *address),
             ),
             Principal::Owner => Some(Login::of(Principal::Owner, authenticator.version, self.now())),
+            // The client has sent AUTH before this member loaded the cluster's first token.
+            Principal::Anyone if authenticator.requires_auth() => {
+                let address = self.client.entry.address;
+                let found = authenticator.find(self.login.credentials.as_ref()?, address, self.now())?;
+                Some(Login::authenticated(found, authenticator, address))
+            }
             _ => None,
         });
 
@@ -123,11 +129,28 @@ impl Session<'_> {
     /// Checks the credentials of AUTH or HELLO. On failure, returns the Redis error text and keeps the current
     /// identity.
     pub(crate) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
-        if let Some(login) = Login::verify(&self.service.worker, credentials, self.client.entry.address, self.now())? {
-            let credentials = self.server.member().map(|_| client_credentials(credentials));
-            self.set_login(Some(Login { credentials, ..login }));
+        let verified = Login::verify(&self.service.worker, credentials, self.client.entry.address, self.now());
+        // Until a member has loaded its log, it knows only the tokens in its own file.
+        let is_loading_member = self.server.is_loading_member();
+        let login = verified.map_err(|refusal| if is_loading_member { error::LOADING } else { refusal })?;
+
+        let keeps_credentials = is_loading_member || login.is_some() && self.server.member().is_some();
+        if login.is_some() {
+            self.set_login(login);
+        }
+        if keeps_credentials {
+            self.login.credentials = Some(client_credentials(credentials));
         }
         Ok(())
+    }
+
+    /// Returns whether this member would accept these credentials. It may not have applied the leader's newest tokens yet.
+    pub(crate) fn knows(&self, credentials: Credentials<'_>) -> bool {
+        let credentials = client_credentials(credentials);
+        self.service.worker.auth.read(|authenticator| {
+            !authenticator.requires_auth()
+                || authenticator.find(&credentials, self.client.entry.address, self.now()).is_some()
+        })
     }
 
     /// Returns whether the client must authenticate before running this command.

@@ -29,7 +29,7 @@ use kvd_redis::CommandSpec;
 use kvd_redis::Commands;
 use kvd_redis::reply::ReplyFormat;
 use kvd_resp::encode::Output;
-use kvd_resp::error::{LOADING, RespError};
+use kvd_resp::error::{LOADING, NO_LEADER, RespError};
 use kvd_rest::reads::Reads;
 use kvd_store::{
     Access, Account, CLIENTS, Charge, CommandRef, Context, Executed, NoRoom, Published, Receipt, SMALL_BYTES, Store,
@@ -51,6 +51,9 @@ use super::service::{IoBuffers, Service};
 use crate::net::connection_info::ConnectionInfo;
 use crate::pubsub::order::Turn;
 use crate::state::ServerState;
+
+/// The memory of the largest transaction that moves with its connection.
+const MOVED_BYTES_MAX: usize = 1 << 20;
 
 /// The state of one client.
 pub(crate) struct Session<'s> {
@@ -90,7 +93,12 @@ pub(crate) struct Session<'s> {
     confirms: bool,
     /// Whether this member is a follower, which must proxy requests that need the leader.
     pub(crate) is_follower: bool,
-    /// Whether this follower has reached a read index obtained after the current requests arrived.
+    /// Whether the leader has a session for this connection too. Everything but reads must then run there, so that the two
+    /// sessions keep the same settings.
+    pub(crate) has_upstream: bool,
+    /// Whether the latest request has neither run nor got a reply, because the leadership is moving.
+    pub(crate) is_withdrawn: bool,
+    /// Whether this member has reached a read index obtained after the current requests arrived.
     pub(crate) has_read_index: bool,
     /// The scope with which the next job starts. It is `Long` if a first attempt at that job has already proved too long.
     pub(crate) job_scope: Cell<Scope>,
@@ -165,6 +173,8 @@ impl<'s> Session<'s> {
             waiting: None,
             confirms: false,
             is_follower: false,
+            has_upstream: false,
+            is_withdrawn: false,
             has_read_index: false,
             job_scope: Cell::new(Scope::Brief),
             is_relaxed: false,
@@ -236,6 +246,12 @@ impl<'s> Session<'s> {
     /// Converts a store error of the current command.
     pub(crate) fn error(&self, error: impl Into<StoreError>) -> RespError {
         error.into().to_resp(self.last_command.map_or("", |spec| spec.name))
+    }
+
+    /// Withdraws the current request if `error` says that it must run on the next leader, and returns whether it does.
+    pub(crate) fn withdraw_after(&mut self, error: &RespError) -> bool {
+        self.is_withdrawn = error == NO_LEADER && self.store.is_some_and(Store::confirms_reads);
+        self.is_withdrawn
     }
 
     /// Returns the client's account. A forwarded batch has none, because it runs with the claims of its sender.
@@ -343,6 +359,17 @@ impl<'s> Session<'s> {
         self.wait_visible().await;
         self.receipt.reads = reads;
         self.refresh_store();
+    }
+
+    /// Returns whether the client has sent MULTI or watches keys.
+    #[inline]
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.queue.is_some() || self.watched.kept_bytes() > 0
+    }
+
+    /// Returns whether the transaction is small enough to be copied to another member.
+    pub(crate) fn has_small_transaction(&self) -> bool {
+        self.transaction_bytes() <= MOVED_BYTES_MAX
     }
 
     /// Marks the open transaction as failed, so that EXEC aborts.

@@ -32,7 +32,7 @@ impl Queue {
 }
 
 /// The watched keys and the conditions that must hold for EXEC.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Watched {
     conditions: BTreeMap<Key<'static>, Condition>,
     /// The total length of the watched keys.
@@ -67,6 +67,10 @@ impl Watched {
     /// Returns the first watched key, if any.
     pub(crate) fn first(&self) -> Option<&Key<'static>> {
         self.conditions.keys().next()
+    }
+
+    pub(crate) fn checks(&self) -> impl Iterator<Item = Check<'static>> {
+        self.conditions.iter().map(|(key, condition)| Check { key: key.clone(), condition: condition.clone() })
     }
 
     /// Removes all conditions and returns them.

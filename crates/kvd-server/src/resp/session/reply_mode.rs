@@ -31,6 +31,13 @@ impl Replies {
         }
     }
 
+    /// Undoes [`Replies::end_skip`] for a request that has not run after all.
+    pub(crate) fn restore_skip(&mut self) {
+        if self.muted_from.is_some() && self.mode == ReplyMode::On {
+            self.mode = ReplyMode::Skip;
+        }
+    }
+
     /// Returns the request that restores the mode on a connection to the leader.
     pub(crate) fn restoring_request(&self) -> &'static [u8] {
         match self.mode {

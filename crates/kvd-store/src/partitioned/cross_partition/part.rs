@@ -198,7 +198,7 @@ impl Store for ReplicaStore {
                 Ok(Applied { revision: position.revision().0, deleted: deleted + cleared })
             }
             // This replica has become a follower, and nothing was committed.
-            Err(Error::OutcomeUnknown | Error::Closed) => Err(NotCommitted::Deposed),
+            Err(Error::OutcomeUnknown | Error::NotLeader | Error::Closed) => Err(NotCommitted::Deposed),
             Err(error) => Err(NotCommitted::Refused(StoreError::from(error).into())),
         }
     }
