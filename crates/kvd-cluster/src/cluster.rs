@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -215,6 +216,19 @@ impl Cluster {
         let _ = self.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 
+    /// Awaits a call of openraft, but fails as soon as this member leaves Raft. openraft logs an error for each call that
+    /// it cannot answer, even after an orderly shutdown.
+    pub(crate) async fn call_raft<T, E>(&self, call: impl Future<Output = Result<T, E>>) -> io::Result<T>
+    where
+        E: std::error::Error + Send + Sync + 'static,
+    {
+        tokio::select! {
+            biased;
+            () = self.has_left() => Err(stopped()),
+            result = call => result.map_err(io::Error::other),
+        }
+    }
+
     /// Stops taking part in Raft.
     pub(crate) async fn leave_raft(&self) {
         self.applier.shutdown();
@@ -265,7 +279,6 @@ impl Cluster {
     pub async fn shutdown(&self) {
         let Some(Tasks { proposer, supervisor, is_replaced }) = self.tasks().take() else { return };
         supervisor.abort();
-        drop(is_replaced);
 
         self.log.stop_waiting_for_space();
         self.engine.close();
@@ -276,6 +289,9 @@ impl Cluster {
         }
 
         self.leave_raft().await;
+        // This releases a state machine that has installed a snapshot, which is safe only after Raft has stopped.
+        drop(is_replaced);
+
         let log = self.log.clone();
         if tokio::task::spawn_blocking(move || log.close()).await.is_err() {
             warn!("the log was not closed cleanly");
@@ -292,6 +308,11 @@ impl Cluster {
         let accepted = self.peers.followers.with(id, |follower| follower.accepted_node_heartbeat);
         Some(accepted.map_or(by_raft, |sent| by_raft.min(sent.elapsed())))
     }
+}
+
+/// Returns the error for a request to a member that has left Raft.
+pub(crate) fn stopped() -> io::Error {
+    io::Error::other("the member has stopped")
 }
 
 /// Returns the highest log index known to be stored on member `id`. Only available on the leader.

@@ -95,7 +95,7 @@ impl Cluster {
         let meta = SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), ..SnapshotMetaOf::<Types>::default() };
         let installed =
             self.raft.install_full_snapshot(vote.into(), SnapshotOf::<Types, SnapshotSource> { meta, snapshot });
-        Ok(ResponseBody::HigherVote(WireVote::from(&installed.await.map_err(io::Error::other)?.vote)))
+        Ok(ResponseBody::HigherVote(WireVote::from(&self.call_raft(installed).await?.vote)))
     }
 }
 

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::clock::peer_clocks::wall_ms;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, stopped};
 use crate::error::ClusterError;
 use crate::membership::TOO_OLD;
 use crate::net::peers::ANY_MEMBER;
@@ -44,7 +44,7 @@ impl Cluster {
                 Ok(request) => tokio::select! {
                     biased;
                     result = self.dispatch(request) => result,
-                    () = self.has_left() => Err(io::Error::other("the member has stopped")),
+                    () = self.has_left() => Err(stopped()),
                 },
                 Err(error) => Err(error),
             };
@@ -92,14 +92,13 @@ impl Cluster {
                 return Err(io::Error::other("the group has a leader"));
             }
             PeerRequest::Vote(candidate) => {
-                self.raft.vote(candidate.into_request(self.vote())).await.map_err(io::Error::other)?.into()
+                self.call_raft(self.raft.vote(candidate.into_request(self.vote()))).await?.into()
             }
             PeerRequest::PreVote(candidate) => {
-                self.raft.pre_vote(candidate.into_request(self.vote())).await.map_err(io::Error::other)?.into()
+                self.call_raft(self.raft.pre_vote(candidate.into_request(self.vote()))).await?.into()
             }
             PeerRequest::TransferLeadership(transfer) => {
-                let handled =
-                    self.raft.handle_transfer_leader(transfer.into_request()).await.map_err(io::Error::other)?;
+                let handled = self.call_raft(self.raft.handle_transfer_leader(transfer.into_request())).await?;
                 handled.map_err(io::Error::other)?;
                 ResponseBody::Done
             }
@@ -152,7 +151,7 @@ impl Cluster {
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
 
         self.reserve(&mut request).await?;
-        let response = self.raft.append_entries(request).await.map_err(io::Error::other)?;
+        let response = self.call_raft(self.raft.append_entries(request)).await?;
 
         if response.is_ok() {
             self.leader_contact.note();

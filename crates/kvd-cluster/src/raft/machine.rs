@@ -105,6 +105,11 @@ impl RaftStateMachine<Types> for Machine {
     {
         // openraft passes the log's outline, which lacks the contents of the proposals.
         let placeholders: Vec<_> = placeholders.try_collect().await?;
+        if *self.is_replaced.borrow() {
+            // These entries follow the leader's snapshot, so only the reopened store can apply them.
+            return Ok(());
+        }
+
         let Some(start) = placeholders.first().map(|(first, _)| first.log_id.index()) else { return Ok(()) };
         let mut entries = pin!(self.log.stream(start, start + placeholders.len() as u64));
 
@@ -158,9 +163,9 @@ impl RaftStateMachine<Types> for Machine {
 
         self.applier.shutdown();
         self.is_replaced.send_replace(true);
-        // Nothing more may be applied to the old store, so block until it is closed for reopening.
+        // Raft must not continue with the old store, so block until the member has left Raft for its restart.
         self.is_replaced.closed().await;
-        Err(io::Error::other("the store was replaced by another member's snapshot"))
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotSource>>> {

@@ -78,6 +78,7 @@ fn lagging_replica_restarts_from_a_snapshot() {
     nodes.settle();
     assert_eq!(stdout_of_success(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
     assert!(nodes[2].log().contains("restarting the replica with a snapshot from another node"));
+    assert_eq!(nodes[2].log().lines().find(|line| line.contains(" ERROR ")), None);
 
     let mut scraper = RawConnection::open(nodes[2].address());
     scraper.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n");
