@@ -2,19 +2,24 @@
 //! standalone server is converted and two others join it. Also runs the recovery procedures in docs/recovery.md.
 
 mod addresses;
+mod growing;
 pub(crate) mod trio;
 mod watches;
 
+use std::fs;
 use std::io::{self, Write as _};
+use std::path::Path;
 
 use kvd_client::blocking::Client;
 use kvd_client::{Condition, Key, Reads, Set};
 use kvd_testkit::{Machine, Network, RespConnection, RespReply, resp_request};
+use toml::Table;
 
 const GUIDE: &str = include_str!("../../../docs/cluster.md");
 const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const RECOVERY: &str = include_str!("../../../docs/recovery.md");
+const SECURITY: &str = include_str!("../../../docs/SECURITY.md");
 
 /// Returns the code blocks in `language` from one section of a Markdown document.
 fn blocks(text: &'static str, section: &str, language: &str) -> Vec<&'static str> {
@@ -22,6 +27,29 @@ fn blocks(text: &'static str, section: &str, language: &str) -> Vec<&'static str
     let (text, _) = text.split_once("\n## ").expect("another section follows");
     let blocks = text.split("\n```").skip(1).step_by(2);
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// The section of SECURITY.md whose result the conversion of a server starts from.
+const REMOTE_ACCESS: &str = "Set up remote access";
+
+/// The section of cluster.md that converts a server.
+const CONVERSION: &str = "Turn a server into a cluster";
+
+/// Merges the tables in `settings` into a configuration file, and creates the file if it does not exist.
+fn add_settings(file: &Path, settings: &str) {
+    let text = if file.exists() { fs::read_to_string(file).unwrap() } else { String::new() };
+    let mut document: Table = text.parse().unwrap();
+    for (name, added) in settings.parse::<Table>().unwrap() {
+        let table = document.entry(name).or_insert(Table::new().into()).as_table_mut().unwrap();
+        table.extend(added.as_table().unwrap().clone());
+    }
+    fs::write(file, document.to_string()).unwrap();
+}
+
+/// Returns the settings that `kvd cert new` and `kvd token create` have printed.
+fn printed_settings(output: &str) -> String {
+    let line = |key: &str| output.lines().find(|line| line.starts_with(&format!("{key} = "))).expect(output);
+    format!("tls.{}\ntls.{}\nsecurity.{}", line("cert"), line("key"), line("tokens"))
 }
 
 /// The CA certificate that signed the members' certificates.
@@ -52,12 +80,18 @@ impl Cluster {
     fn start(network: &Network) -> Cluster {
         let machines = [1, 2, 3].map(|number| network.machine(number));
         let [first, others @ ..] = &machines;
-        first.run("kvd start && kvcli set before=1 && kvd stop");
+        first.run("kvd start && kvcli set before=1");
 
-        let [for_first, for_others] = blocks(GUIDE, "Turn a server into a cluster", "sh")[..] else {
+        let file = first.path("/etc/kvd/kvd.toml");
+        let output = first.run(blocks(SECURITY, REMOTE_ACCESS, "sh")[0]);
+        add_settings(&file, &printed_settings(&output));
+        add_settings(&file, &blocks(SECURITY, REMOTE_ACCESS, "toml").concat());
+
+        let [for_first, for_others, _] = blocks(GUIDE, CONVERSION, "sh")[..] else {
             panic!("the section has an unexpected number of code blocks");
         };
-        let output = first.run(for_first);
+        add_settings(&file, &blocks(GUIDE, CONVERSION, "toml").concat());
+        first.run(for_first);
         for machine in others {
             machine.run(for_others);
         }
@@ -70,8 +104,8 @@ impl Cluster {
         let clients = machines.each_ref().map(|machine| client(machine, secret));
 
         let client = network.machine(4);
-        std::fs::copy(first.path(AUTHORITY), client.path("ca.pem")).unwrap();
-        std::fs::write(client.path("secret"), secret).unwrap();
+        fs::copy(first.path(AUTHORITY), client.path("ca.pem")).unwrap();
+        fs::write(client.path("secret"), secret).unwrap();
         let output = client.run(&format!("{{\n{for_client}\n}} < secret"));
         assert!(output.contains("10.0.0.3:7490"), "{output}");
         Cluster { machines, clients, client, secret: secret.to_owned() }
