@@ -173,27 +173,32 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
     match plan {
         _ if session.needs_auth(spec) => true,
         Plan::Action(Action::Ping(_)) => true,
-        _ if session.has_upstream => session.has_read_index && access_of(plan, session.database).is_key_read(),
+        _ if session.has_upstream => session.has_read_index && is_read_for_follower(session, spec, plan),
         // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
         Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {
             session.knows(*credentials)
         }
         // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
         Plan::Action(Action::Tracking(Tracking::On(_))) => !session.is_follower,
-        // Only the leader's commits wake a waiting client.
-        Plan::Action(Action::Blocking(_)) => false,
         Plan::Action(Action::ClientId) => reads_locally,
         _ if spec.group == Group::Connection && !spec.flags.has(Flags::ADMIN) => true,
-        _ => (reads_locally || session.has_read_index) && access_of(plan, session.database).is_key_read(),
+        _ => (reads_locally || session.has_read_index) && is_read_for_follower(session, spec, plan),
     }
+}
+
+/// Returns whether a request is a read that a follower can serve.
+fn is_read_for_follower(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> bool {
+    // Only the leader's commits wake a waiting client, and only the leader evicts keys.
+    let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
+    let concerns_eviction = session.has_upstream && matches!(spec.name, "touch" | "object|freq");
+    !is_blocking && !concerns_eviction && access_of(plan, session.database).is_key_read()
 }
 
 /// Handles a request that this member cannot serve yet. On a follower, a read waits for the read index. On the leader, the
 /// session switches to linearizable reads.
 async fn choose_executor(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Executor {
     let mut is_late = false;
-    let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
-    if session.is_follower && !is_blocking && access_of(plan, session.database).is_key_read() {
+    if session.is_follower && is_read_for_follower(session, spec, plan) {
         let Some(store) = session.store else { return Executor::Here };
         let caught_up = session.wait(async |_| store.wait_read_index().await).await;
         session.has_read_index = matches!(caught_up, Ok(true));
