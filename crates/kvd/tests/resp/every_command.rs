@@ -5,6 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
+use kvd_client::{Client, blocking};
 use kvd_redis::{COMMANDS, Flags};
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
@@ -77,6 +78,12 @@ fn lookups(client: &mut RespConnection) -> [u64; 2] {
     ["keyspace_hits:", "keyspace_misses:"].map(field)
 }
 
+/// Returns the counts of hits and misses of one member of a cluster.
+fn member_lookups(member: &Server) -> [u64; 2] {
+    let stats = blocking::Client::new(Client::new(&member.url()).unwrap()).unwrap().stats().unwrap();
+    [stats.hits, stats.misses]
+}
+
 fn run_examples(server: &Server, way: Way, is_partitioned: bool) -> Results {
     let examples = examples();
     let mut client = open(server);
@@ -146,7 +153,12 @@ fn every_data_command_has_the_same_result_in_every_way_and_mode() {
     let expected = run_examples(&standalone, Way::Direct, false);
     for (mode, server) in modes {
         for way in [Way::Direct, Way::Pipelined, Way::Transaction, Way::Job, Way::Script] {
+            // INFO has the leader's counts. A follower counts the reads that it serves itself.
+            let own_lookups = || if mode == "cluster" { member_lookups(server) } else { [0, 0] };
+            let before = own_lookups();
             let results = run_examples(server, way, mode == "partitions");
+            let after = own_lookups();
+            let lookups = [0, 1].map(|kind| results.lookups[kind] + after[kind] - before[kind]);
 
             for (reply, expected) in results.replies.iter().zip(&expected.replies) {
                 assert_eq!(reply, expected, "{mode}, {way:?}");
@@ -155,7 +167,7 @@ fn every_data_command_has_the_same_result_in_every_way_and_mode() {
                 assert_eq!(results.notifications.get(index), Some(expected), "{mode}, {way:?}, notification {index}");
             }
             assert_eq!(results.notifications.len(), expected.notifications.len(), "{mode}, {way:?}");
-            assert_eq!(results.lookups, expected.lookups, "{mode}, {way:?}");
+            assert_eq!(lookups, expected.lookups, "{mode}, {way:?}");
         }
     }
 }
