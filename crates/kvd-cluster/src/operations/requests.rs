@@ -108,14 +108,19 @@ impl Cluster {
                 Ok(id) => ResponseBody::Named(AllocatedId { id, epoch: self.engine().epoch().0 }),
                 Err(error) => self.redirect(&error)?,
             },
-            // The sender may have given up, and a later change may have succeeded since.
-            PeerRequest::Tokens(_, Some(term)) if term < self.term() => {
-                return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
+            PeerRequest::Tokens(tokens, term) => {
+                // The sender may have given up, and a later change may have succeeded since. Wait first, so that the term
+                // cannot change between the check and the proposal.
+                self.heartbeats.prepare_write().await;
+                if term.is_some_and(|term| term < self.term()) {
+                    return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
+                }
+
+                match Box::pin(self.commit_tokens(tokens)).await {
+                    Ok(()) => ResponseBody::Done,
+                    Err(error) => self.redirect(&error)?,
+                }
             }
-            PeerRequest::Tokens(tokens, _) => match Box::pin(self.commit_tokens(tokens)).await {
-                Ok(()) => ResponseBody::Done,
-                Err(error) => self.redirect(&error)?,
-            },
             PeerRequest::Enter(Enter { level, .. }) if level < self.applier.level() => {
                 return Err(io::Error::other(TOO_OLD));
             }

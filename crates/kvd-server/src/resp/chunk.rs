@@ -238,6 +238,7 @@ fn run_commands(
         if let Err(error) = &result
             && error.is_postponed()
         {
+            // A command that a transfer has refused takes the waiting path, which withdraws it.
             deferred = Some(if let Error::Deferred(deferral) = error { *deferral } else { Deferral::Wait });
             return;
         }

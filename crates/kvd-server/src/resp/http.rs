@@ -102,13 +102,21 @@ pub(crate) async fn run(
     let outcome = execution.run().await?;
     execution.session.release_buffers(buffers);
 
+    // A script can return any error. Without partitions, this problem makes the request run again, so no text may cause it.
+    let is_partitioned = execution.session.store.is_some_and(|store| !store.has_keys());
     match outcome {
         Outcome::Done(json) => Ok(client.account.track(json)),
-        Outcome::Failed(error) | Outcome::Aborted(error) if error == NO_LEADER => Err(Problem::no_leader()),
+        Outcome::Failed(error) | Outcome::Aborted(error) if is_partitioned && error == NO_LEADER => {
+            Err(Problem::no_leader())
+        }
         Outcome::Failed(error) if is_unknown_outcome(error.as_bytes()) => Err(Problem::outcome_unknown()),
         Outcome::Failed(error) => Err(Problem::command_failed(error)),
         Outcome::Aborted(error) => Err(Problem::command_failed(exec_abort(&error).into_owned())),
     }
+}
+
+fn is_read(request: Request<'_>) -> bool {
+    kvd_redis::find(&request).is_ok_and(|spec| spec.flags.has(Flags::READ))
 }
 
 /// Returns whether a command changes the state of a connection, or has no single reply.
@@ -201,13 +209,18 @@ impl<'s> Execution<'s, '_> {
                 Pause::Done => return Ok(()),
                 Pause::Full => {}
                 Pause::Blocked(blocked) => self.wait(blocked).await,
-                Pause::Proxy { .. } if self.pipeline.rest.start == 0 => return Err(Problem::no_leader()),
+                Pause::Proxy { .. } if self.can_start_again() => return Err(Problem::no_leader()),
                 Pause::Proxy { .. } => self.stopped = Some(NO_LEADER),
             }
             if let Some(error) = self.stopped {
                 self.pipeline.cancel(error);
             }
         }
+    }
+
+    /// Returns whether the commands before the pipeline's next one have had no effect. A transaction has none before its EXEC.
+    fn can_start_again(&self) -> bool {
+        self.is_transaction || self.requests.iter().take(self.pipeline.rest.start).all(is_read)
     }
 
     /// Waits for a command's work. A command that would wait for other clients times out at once instead.
@@ -237,7 +250,6 @@ impl<'s> Execution<'s, '_> {
 
         // This member has lost the leadership, and the session has dropped its replies.
         if self.session.should_close {
-            let is_read = |request| kvd_redis::find(&request).is_ok_and(|spec| spec.flags.has(Flags::READ));
             return Err(if self.requests.iter().all(is_read) {
                 Problem::no_leader()
             } else {

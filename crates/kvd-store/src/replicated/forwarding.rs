@@ -19,7 +19,7 @@ pub struct Destination {
 }
 
 /// Wraps a client in the [`Purpose`] for its protocol.
-type Protocol = fn(Client) -> Purpose;
+type PurposeOf = fn(Client) -> Purpose;
 
 impl Member {
     /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
@@ -27,7 +27,7 @@ impl Member {
     pub fn connect<'a>(
         &'a self,
         is_forwarded: bool,
-        protocol: Protocol,
+        purpose_of: PurposeOf,
         client: &'a Client,
     ) -> BoxFuture<'a, Result<Option<(Destination, Outgoing)>, StoreError>> {
         Box::pin(async move {
@@ -35,7 +35,7 @@ impl Member {
                 loop {
                     let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
                     tokio::select! {
-                        connected = self.connect_to(peer.clone(), protocol, client) => match connected {
+                        connected = self.connect_to(peer.clone(), purpose_of, client) => match connected {
                             Ok(connected) => return Ok(Some(connected)),
                             Err(error) => debug!(%error, "cannot connect to the leader"),
                         },
@@ -51,27 +51,27 @@ impl Member {
     /// Connects to the leader, even if that is this member.
     pub fn connect_anywhere<'a>(
         &'a self,
-        protocol: Protocol,
+        purpose_of: PurposeOf,
         client: &'a Client,
     ) -> BoxFuture<'a, Result<(Destination, Outgoing), StoreError>> {
         Box::pin(async move {
-            if let Some(connected) = self.connect(false, protocol, client).await? {
+            if let Some(connected) = self.connect(false, purpose_of, client).await? {
                 return Ok(connected);
             }
 
             let peer = self.cluster().peer().ok_or(StoreError::NoLeader)?;
-            self.connect_to(peer, protocol, client).await.map_err(|_| StoreError::NoLeader)
+            self.connect_to(peer, purpose_of, client).await.map_err(|_| StoreError::NoLeader)
         })
     }
 
     async fn connect_to(
         &self,
         peer: Peer,
-        protocol: Protocol,
+        purpose_of: PurposeOf,
         client: &Client,
     ) -> std::io::Result<(Destination, Outgoing)> {
         let term = self.term_for_forwarding();
-        let stream = self.links().connect(&peer.address, &protocol(Client { term, ..client.clone() })).await?;
+        let stream = self.links().connect(&peer.address, &purpose_of(Client { term, ..client.clone() })).await?;
         Ok((Destination { peer, term }, stream))
     }
 

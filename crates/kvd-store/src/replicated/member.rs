@@ -59,8 +59,8 @@ pub struct Member {
     fingerprints: Mutex<String>,
     /// Requests hold this lock shared, and a leadership transfer holds it exclusively.
     pub(super) admission: RwLock<()>,
-    /// Whether a transfer has stopped waiting for the requests in flight.
-    pub(super) refuses_writes: watch::Sender<bool>,
+    /// The number of transfers that have stopped waiting for the requests in flight.
+    pub(super) refusals: watch::Sender<usize>,
     /// When the latest leadership transfer began, unless it was refused.
     pub(super) transfer_begun: Mutex<Option<Instant>>,
 }
@@ -102,7 +102,7 @@ impl Member {
     pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let leader = cluster.watch_leader();
         let is_stopping = watch::Sender::new(false);
-        let (runtime, is_forming, fingerprints, admission, refuses_writes, transfer_begun) = Default::default();
+        let (runtime, is_forming, fingerprints, admission, refusals, transfer_begun) = Default::default();
         Member {
             cluster,
             links,
@@ -113,7 +113,7 @@ impl Member {
             is_forming,
             fingerprints,
             admission,
-            refuses_writes,
+            refusals,
             transfer_begun,
         }
     }

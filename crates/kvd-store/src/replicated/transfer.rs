@@ -17,6 +17,9 @@ use crate::util::locked;
 /// How long a transfer waits for the requests in flight, before and after it refuses their commits.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a transfer waits for the replication of the commits that this member has made.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a transfer waits for this member's leadership to end, in election timeouts. Raft gives up sooner.
 const STEP_DOWN_TIMEOUTS: u32 = 4;
 
@@ -26,6 +29,7 @@ pub type Admission<'m> = RwLockReadGuard<'m, ()>;
 /// Keeps new requests away from the leader until it is dropped.
 pub(crate) struct Hold<'m> {
     member: &'m Member,
+    is_refusing: bool,
     /// The lock is fair, so this future keeps new requests out even if it never completes.
     exclusive: MaybeDone<BoxFuture<'m, RwLockWriteGuard<'m, ()>>>,
 }
@@ -45,21 +49,31 @@ impl Hold<'_> {
 
         info!("requests have delayed the leadership transfer for {duration:?}, and will continue on the next leader");
         let engine = self.member.cluster().engine();
-        engine.refuse_commits();
-        self.member.refuses_writes.send_replace(true);
+        self.set_refusing(true);
 
-        // The wait is bounded, because a leader that cannot replicate steps down. The requests then report that failure.
-        if engine.reached(engine.newest_position()).await.is_ok() {
+        // A leader that cannot replicate normally steps down. The requests then report that failure.
+        if let Ok(Ok(_)) = timeout(REPLICATION_TIMEOUT, engine.reached(engine.newest_position())).await {
             self.drain(DRAIN_TIMEOUT).await;
         }
+    }
+
+    /// Transfers can overlap, so the engine refuses commits while any hold does.
+    fn set_refusing(&mut self, is_refusing: bool) {
+        if std::mem::replace(&mut self.is_refusing, is_refusing) == is_refusing {
+            return;
+        }
+
+        let engine = self.member.cluster().engine();
+        self.member.refusals.send_modify(|count| {
+            *count = if is_refusing { *count + 1 } else { *count - 1 };
+            if *count > 0 { engine.refuse_commits() } else { engine.accept_commits() }
+        });
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        if self.member.refuses_writes.send_replace(false) {
-            self.member.cluster().engine().accept_commits();
-        }
+        self.set_refusing(false);
     }
 }
 
@@ -77,12 +91,12 @@ impl Member {
     /// Waits until a transfer refuses the writes in flight. Long work should then stop, because it must run again anyway.
     pub async fn wait_for_refusal(&self) {
         // This cannot fail, because `self` owns the sender.
-        let _ = self.refuses_writes.subscribe().wait_for(|refuses| *refuses).await;
+        let _ = self.refusals.subscribe().wait_for(|count| *count > 0).await;
     }
 
     /// Prepares a transfer. New requests wait from the first call of a method of the result.
     pub(crate) fn hold(&self) -> Hold<'_> {
-        Hold { member: self, exclusive: maybe_done(self.admission.write().boxed()) }
+        Hold { member: self, is_refusing: false, exclusive: maybe_done(self.admission.write().boxed()) }
     }
 
     /// Transfers the leadership to member `to`, or to any member. Returns once this member is no longer the leader.

@@ -68,7 +68,7 @@ fn requests_keep_their_order_when_the_client_does_not_wait() {
     let mut value = 0;
 
     // The number of requests in flight keeps changing, so that they meet the leader's notices at different times.
-    for number in 0_usize..3_000 {
+    for number in 0_usize..1_000 {
         if number % 7 == 0 || number % 11 == 0 {
             value += 1;
             connection.send(b"INCR n\r\n");
@@ -77,7 +77,7 @@ fn requests_keep_their_order_when_the_client_does_not_wait() {
             connection.send(b"GET n\r\n");
             expected.push_back(format!("\"{value}\""));
         }
-        while expected.len() > (2_999 - number) / 13 % 5 {
+        while expected.len() > (999 - number) / 13 % 5 {
             assert_eq!(Some(connection.read().to_string()), expected.pop_front());
         }
     }

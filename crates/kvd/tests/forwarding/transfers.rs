@@ -18,6 +18,9 @@ const REFUSAL: &str = "will continue on the next leader";
 
 const LARGE_VALUE_BYTES: usize = 3 << 20;
 
+/// A transaction of this size runs on another thread, but can still move.
+const LARGE_TRANSACTION_BYTES: usize = 300_000;
+
 /// Pipelines and their replies. Each increments the key `@` once.
 const PIPELINES: [(&str, &[&str]); 7] = [
     ("INCR @", &["(integer) 1"]),
@@ -33,6 +36,7 @@ const PIPELINES: [(&str, &[&str]); 7] = [
 struct Writes {
     prefix: String,
     pipelines: Vec<RespConnection>,
+    large_transaction: RespConnection,
     /// Each request with its status.
     requests: Vec<(RawConnection, u16)>,
 }
@@ -47,7 +51,15 @@ impl Writes {
             pipelines.push(connection);
         }
 
+        let mut large_transaction = open(server);
+        let padding = "v".repeat(LARGE_TRANSACTION_BYTES);
+        let queued = [&["MULTI"][..], &["SET", "padding", &padding], &["INCR", &format!("{prefix}exec")], &["EXEC"]]
+            .map(resp_request);
+        large_transaction.send(&queued.concat());
+
+        let pipeline = format!(r#"[["GET", "none"], ["INCR", "{prefix}pipeline"]]"#);
         let requests = [
+            ("POST /v1/redis/pipeline".to_owned(), pipeline.into_bytes(), 200),
             (format!("POST /v1/incr/{prefix}rest"), Vec::new(), 200),
             ("POST /v1/redis".to_owned(), format!(r#"["INCR", "{prefix}redis"]"#).into_bytes(), 200),
             ("POST /v1/redis/multi-exec".to_owned(), format!(r#"[["INCR", "{prefix}multi"]]"#).into_bytes(), 200),
@@ -59,16 +71,19 @@ impl Writes {
             connection.send(&request(&head, &body));
             (connection, status)
         });
-        Writes { prefix: prefix.to_owned(), pipelines, requests: requests.into() }
+        Writes { prefix: prefix.to_owned(), pipelines, large_transaction, requests: requests.into() }
     }
 
     /// Checks that each write has succeeded, and has run once.
     fn check(self, server: &Server) {
-        let Writes { prefix, pipelines, requests } = self;
+        let Writes { prefix, pipelines, mut large_transaction, requests } = self;
         for (mut connection, (commands, replies)) in pipelines.into_iter().zip(PIPELINES) {
             let received =
                 replies.iter().map(|_| connection.try_read().map_or("closed".to_owned(), |reply| reply.to_string()));
             assert_eq!(Vec::from_iter(received), replies, "{prefix}: {commands}");
+        }
+        for reply in ["OK", "QUEUED", "QUEUED", "[OK, (integer) 1]"] {
+            assert_eq!(large_transaction.read().to_string(), reply, "{prefix}");
         }
         for (mut connection, status) in requests {
             let response = connection.read_response();
@@ -77,7 +92,7 @@ impl Writes {
 
         let reader = &mut open(server);
         let numbers = (0..PIPELINES.len()).map(|number| number.to_string());
-        for name in numbers.chain(["rest", "redis", "multi", "small"].map(str::to_owned)) {
+        for name in numbers.chain(["exec", "pipeline", "rest", "redis", "multi", "small"].map(str::to_owned)) {
             expect(reader, &format!("GET {prefix}{name}"), &["\"1\""]);
         }
         assert_eq!(
@@ -205,6 +220,35 @@ fn open_transactions_move_with_their_connections() {
         expect(queued, "EXEC; GET n", &[&format!("[(integer) {}, OK, {increments}]", index + 1), "(nil)"]);
         assert!(failed.run_line("EXEC").starts_with("(error) EXECABORT"));
         expect(watching, "MULTI; INCR never; EXEC; GET never", &["OK", "QUEUED", "(nil)", "(nil)"]);
+    }
+}
+
+#[test]
+fn a_transaction_takes_its_scripts_to_the_next_leader() {
+    let nodes = start_cluster(&[]);
+    let mut connections = [0, 1, 2].map(|number| {
+        let mut connection = open(&nodes[number]);
+        let digest = connection.command(&["SCRIPT", "LOAD", &format!("return {number}")]).to_string();
+        expect(&mut connection, &format!("MULTI; INCR n{number}; EVALSHA {digest} 0"), &["OK", "QUEUED", "QUEUED"]);
+        connection
+    });
+
+    transfer_to(&nodes, 1);
+    for (number, connection) in connections.iter_mut().enumerate() {
+        expect(connection, "EXEC", &[&format!("[(integer) 1, (integer) {number}]")]);
+    }
+}
+
+#[test]
+fn a_script_runs_once_even_if_its_error_says_that_there_is_no_leader() {
+    let nodes = start_cluster(&[]);
+    let error = "CLUSTERDOWN the cluster currently has no leader, so nothing was done; try again";
+    let script = format!("redis.call('incr', KEYS[1]) return redis.error_reply('{error}')");
+
+    for (number, node) in nodes.iter().enumerate() {
+        let command = format!(r#"["EVAL", "{script}", "1", "n{number}"]"#);
+        assert_eq!(ask(node.address(), "POST /v1/redis", command.as_bytes()).status, 400);
+        expect(&mut open(node), &format!("GET n{number}"), &["\"1\""]);
     }
 }
 

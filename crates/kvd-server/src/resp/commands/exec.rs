@@ -13,12 +13,12 @@ use kvd_store::blocking::{self, LONG_WORK_BYTES, MANY_ITEMS};
 use kvd_store::{Access, Store};
 use kvd_types::{Check, Command, Database, Error, OnFailure, Reply, Transaction};
 
-use super::transaction::{begin_exec, plan_queued};
+use super::transaction::{begin_exec, plan_queued, restore_queue};
 use super::{procedure, server};
 use crate::resp::access::access_of_action;
 use crate::resp::execute::{self, Runnable};
 use crate::resp::session::Session;
-use crate::resp::session::queue::Queue;
+use crate::resp::session::queue::{Queue, Watched};
 use crate::resp::{chunk, planning};
 use crate::time_slice;
 
@@ -150,31 +150,52 @@ impl<'q, 'c> Planned<'q, 'c> {
 
 pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
     // A withdrawn EXEC takes its transaction to the next leader.
-    let may_be_withdrawn = session.store.is_some_and(Store::confirms_reads) && session.has_small_transaction();
-    let watched = may_be_withdrawn.then(|| session.watched.clone());
+    let can_move = session.store.is_some_and(Store::confirms_reads) && session.has_small_transaction();
+    let watched = can_move.then(|| session.watched.clone());
     let (queue, checks) = begin_exec(session)?;
     session.store()?;
 
     let _charged = session.charge_queue(&queue);
-    if is_large(session, &queue.requests, &checks, queue.bytes) {
-        Box::pin(exec_large(session, queue, checks)).await?;
+    let Queue { requests, specs, bytes, .. } = queue;
+    if is_large(session, &requests, &checks, bytes) {
+        let requests = Arc::new(requests);
+        let kept_requests = can_move.then(|| Arc::clone(&requests));
+        Box::pin(exec_large(session, requests, specs, checks)).await?;
+        reopen_if_withdrawn(session, kept_requests.as_deref(), watched)
     } else {
-        let planned = plan_all(session, &queue.specs, &queue.requests)?;
-        run_planned(session, planned, &queue.requests, checks, Runnable::Brief).await;
-        if let Some(watched) = watched.filter(|_| session.is_withdrawn) {
-            session.queue = Some(queue);
-            session.watched = watched;
-            return Ok(());
-        }
+        let planned = plan_all(session, &specs, &requests)?;
+        run_planned(session, planned, &requests, checks, Runnable::Brief).await;
+        reopen_if_withdrawn(session, Some(&requests), watched)
     }
-
-    // A large transaction has freed its queue, so only the client can repeat it.
-    if std::mem::take(&mut session.is_withdrawn) { Err(NO_LEADER.into()) } else { Ok(()) }
 }
 
-async fn exec_large(session: &mut Session<'_>, queue: Queue, checks: Vec<Check<'static>>) -> Result<(), RespError> {
-    let Queue { requests, specs, .. } = queue;
-    let requests = Arc::new(requests);
+/// Opens the transaction again if its EXEC has been withdrawn. Fails if the transaction was too large to be kept.
+#[inline]
+fn reopen_if_withdrawn(
+    session: &mut Session<'_>,
+    requests: Option<&Requests>,
+    watched: Option<Watched>,
+) -> Result<(), RespError> {
+    // An HTTP request starts again as a whole.
+    if !session.is_withdrawn || session.origin.is_some_and(|origin| origin.is_http) {
+        return Ok(());
+    }
+    let (Some(requests), Some(watched)) = (requests, watched) else {
+        session.is_withdrawn = false;
+        return Err(NO_LEADER.into());
+    };
+
+    restore_queue(session, requests);
+    session.watched = watched;
+    Ok(())
+}
+
+async fn exec_large(
+    session: &mut Session<'_>,
+    requests: Arc<Requests>,
+    specs: Vec<&'static CommandSpec>,
+    checks: Vec<Check<'static>>,
+) -> Result<(), RespError> {
     let planned =
         session.wait(async |session| plan_in_pieces(session, &specs, &requests, Some(&requests)).await).await?;
     let runnable = planned.runnable(&requests, &checks);

@@ -6,6 +6,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
+use tokio::time::timeout;
 
 use super::Connection;
 use crate::resp::proxy::{ConnectionState, Downstream, Handover, Proxied, Upstream};
@@ -34,8 +35,8 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Continues with `handover` and the unparsed input on the leader. Returns the input that this member must serve after all,
-    /// or `None` if the connection has ended.
+    /// Continues with `handover` and the unparsed input on the leader. Returns the input, possibly empty, with which this member
+    /// continues, or `None` if the connection has ended.
     pub(super) async fn go_to_leader(
         &mut self,
         handover: Handover,
@@ -96,7 +97,8 @@ impl Connection<'_> {
         if !has_input {
             // A leader that is still in office has closed the connection on purpose, as for CLIENT KILL.
             self.session.settle();
-            let has_leader = store.wait_read_index().await.is_ok();
+            let confirmed = timeout(member.cluster().election_timeout(), store.wait_read_index()).await;
+            let has_leader = matches!(confirmed, Ok(Ok(true)));
             if has_leader && self.upstream.as_ref().is_some_and(|upstream| member.is_current(&upstream.leader)) {
                 return Ok(false);
             }
@@ -120,8 +122,11 @@ impl Connection<'_> {
     /// requests must have run.
     pub(super) fn offer_return(&mut self, parser: &Parser, input: &[u8]) {
         let session = &self.session;
-        // A follower would make relaxed reads linearizable.
-        let needs_leader = session.is_in_transaction() || !session.has_plain_replies() || session.is_relaxed;
+        // A follower would make relaxed reads linearizable, and has left the deadline for authentication to the leader.
+        let needs_leader = session.is_in_transaction()
+            || !session.has_plain_replies()
+            || session.is_relaxed
+            || session.login.is_unauthenticated();
         if needs_leader || session.must_wait() || parser.is_amid_request(input) || parser.is_skipping() {
             return;
         }

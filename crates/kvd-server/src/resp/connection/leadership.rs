@@ -10,6 +10,7 @@ use std::task::Poll;
 
 use kvd_engine::Position;
 use kvd_resp::parse::Parser;
+use kvd_store::Store;
 
 use super::Connection;
 use crate::net::connection_info::ConnectionInfo;
@@ -144,6 +145,21 @@ impl Connection<'_> {
     pub(super) fn drop_admission(&mut self) {
         self.admission = None;
         self.mobility.is_admitted.set(false);
+    }
+
+    /// Hands back a connection that was proxied before all members were upgraded, so that it returns with a term.
+    #[inline]
+    pub(super) fn move_if_term_is_missing(&self) {
+        let session = &self.session;
+        let lacks_term =
+            session.origin.is_some_and(|origin| origin.info.marker.is_some() && origin.info.term.is_none());
+        if lacks_term
+            && session.store.is_some_and(Store::has_keys)
+            && session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms())
+            && ConnectionState::can_move(session)
+        {
+            self.mobility.must_move.set(true);
+        }
     }
 
     /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being

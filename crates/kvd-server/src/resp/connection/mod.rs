@@ -381,6 +381,7 @@ impl<'s> Connection<'s> {
                 Box::pin(self.admit()).await;
                 self.session.refresh_store();
             }
+            self.move_if_term_is_missing();
             self.note_move();
             if self.upstream.is_some() && !self.session.is_follower {
                 self.set_upstream(None);

@@ -30,6 +30,7 @@ impl<'s> Connection<'s> {
         let is_deliberate = self.session.last_command.is_some_and(|spec| spec.flags.has(Flags::AWAITS_FOLLOWERS));
         let movable = blocked.movable.take();
         if movable.is_none() {
+            // This request can neither finish on a former leader nor move, so a change of leader closes its connection.
             if self.mobility.must_move() {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }

@@ -61,18 +61,23 @@ struct Transaction {
     queued: Option<Vec<Vec<ByteVec>>>,
     #[n(2)]
     has_failed: bool,
+    /// The sources of the queued EVALSHAs. Without them, the rest of the transaction would commit alone.
+    #[n(3)]
+    scripts: Vec<ByteVec>,
 }
 
 impl Transaction {
     fn of(session: &Session<'_>) -> Transaction {
         let queue = session.queue.as_ref();
         let copy = |argument: &[u8]| ByteVec::from(argument.to_vec());
+        let scripts = queue.into_iter().flat_map(|queue| session.service.shared.scripts.texts(&queue.requests));
 
         Transaction {
             watched: session.watched.checks().map(WatchedKey::of).collect(),
             queued: queue
                 .map(|queue| queue.requests.iter().map(|request| request.from(0).map(copy).collect()).collect()),
             has_failed: queue.is_some_and(|queue| queue.has_failed),
+            scripts: scripts.map(ByteVec::from).collect(),
         }
     }
 
@@ -94,7 +99,9 @@ impl Transaction {
             requests.copy(&arguments, &ends);
             restore_queue(session, &requests);
         }
-        if self.has_failed {
+
+        let adopted = session.service.shared.scripts.adopt(self.scripts.iter().map(|text| text.as_slice()));
+        if self.has_failed || adopted.is_err() {
             session.fail_queue();
         }
         Ok(())

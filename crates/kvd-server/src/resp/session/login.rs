@@ -103,8 +103,8 @@ impl Session<'_> {
                 Login::authenticated(authenticator.find_by_hash(&token.hash, self.now())?, authenticator, *address),
             ),
             Principal::Owner => Some(Login::of(Principal::Owner, authenticator.version, self.now())),
-            // The client has sent AUTH before this member loaded the cluster's first token.
-            Principal::Anyone if authenticator.requires_auth() => {
+            // The client may have sent AUTH before this member loaded its token.
+            Principal::Anyone | Principal::Unauthenticated if authenticator.requires_auth() => {
                 let address = self.client.entry.address;
                 let found = authenticator.find(self.login.credentials.as_ref()?, address, self.now())?;
                 Some(Login::authenticated(found, authenticator, address))

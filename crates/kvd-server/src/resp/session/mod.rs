@@ -98,7 +98,8 @@ pub(crate) struct Session<'s> {
     pub(crate) has_upstream: bool,
     /// Whether the latest request has neither run nor got a reply, because the leadership is moving.
     pub(crate) is_withdrawn: bool,
-    /// Whether this member has reached a read index obtained after the current requests arrived.
+    /// Whether this member has reached a read index obtained after the current requests arrived. On the leader of a node group,
+    /// this means that a quorum has confirmed its leadership since then.
     pub(crate) has_read_index: bool,
     /// The scope with which the next job starts. It is `Long` if a first attempt at that job has already proved too long.
     pub(crate) job_scope: Cell<Scope>,
