@@ -276,7 +276,8 @@ async fn gather(
     Ok(found)
 }
 
-/// Reads the keys of `plan` at a single point in time during the call. Never fails with an unknown outcome.
+/// Reads the keys of `plan` at a single point in time during the call. Never fails with an unknown outcome. If a partition
+/// [withholds](ReadResult::withheld_bytes) its values, the result is not validated, and only its sizes may be used.
 pub async fn read(
     network: &impl Network,
     clock: &LamportClock,
@@ -301,7 +302,7 @@ pub async fn read(
 async fn read_twice(network: &impl Network, plan: &Plan) -> Result<PerPartition<ReadResult>, Stop> {
     let reads = plan.parts.iter().map(|(partition, request)| (*partition, Message::Read(request.clone())));
     let mut found = gather(network, plan, reads.collect(), PerPartition::new(), plan.scaled(TIME_MAX)).await?;
-    if plan.is_local {
+    if plan.is_local || found.values().any(|found| found.withheld_bytes.is_some()) {
         return Ok(found);
     }
 

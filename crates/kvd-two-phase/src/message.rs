@@ -57,6 +57,9 @@ pub struct KeyRequest {
     /// Set by a coordinator that understands [`Value::kind`]. An older version would take a collection for an empty string.
     #[n(3)]
     pub accepts_collections: Option<bool>,
+    /// The size of the values for which the coordinator has reserved memory. An older version ignores this limit.
+    #[n(4)]
+    pub allowed_bytes: Option<usize>,
 }
 
 /// A value with its metadata.
@@ -106,6 +109,9 @@ pub struct ReadResult {
     /// The encoded access mode of a read-only partition. It is set only if the keys were read under their locks.
     #[n(6)]
     pub read_only: Option<String>,
+    /// The size of the values, if it exceeds [`KeyRequest::allowed_bytes`]. `versions` is then empty.
+    #[n(7)]
+    pub withheld_bytes: Option<usize>,
 }
 
 /// A partition's memory accounting data, which lets the coordinator admit a write that frees more memory than it uses.
@@ -258,9 +264,10 @@ impl KeyRequest {
 }
 
 impl ReadResult {
-    /// Returns the total size of the values in bytes.
+    /// Returns the total size of the values in bytes, even if they were withheld.
     pub fn bytes(&self) -> usize {
-        self.versions.iter().flatten().map(|Version(value, _)| value.bytes.len()).sum()
+        let lens = self.versions.iter().flatten().map(|Version(value, _)| value.bytes.len());
+        self.withheld_bytes.unwrap_or_else(|| lens.sum())
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::shortage::{ROOM_TIMEOUT, SETTLE_TIMEOUT};
-use super::sizes::SMALL_BYTES;
+use super::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
 use super::{Budget, Grant, Purpose};
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
@@ -329,6 +329,20 @@ impl Charge {
         if !self.try_reserve(bytes) && !self.wait_for_turn(bytes, bytes, unused_bytes).await {
             self.wait_for_room(bytes, unused_bytes, true).await.expect("an indispensable charge is never refused");
         }
+    }
+
+    /// Raises the charge to `bytes` ahead of the queue, for brief work that holds a lock and therefore must not wait. Fails if
+    /// the process lacks the free memory, unless the size is assured.
+    pub(crate) fn reserve_now(&mut self, bytes: usize) -> Result<(), NoRoom> {
+        if bytes > TURN_BYTES_MAX {
+            let sizes = self.account.budget.sizes_before(bytes);
+            if bytes > sizes.room().max(sizes.assured_loan_bytes()) {
+                return Err(NoRoom { needed_bytes: bytes, free_bytes: sizes.room() });
+            }
+        }
+
+        self.set(bytes);
+        Ok(())
     }
 
     /// Waits until the charge can be `wanted_bytes` within the shared part, or `needed_bytes` as a loan.

@@ -316,10 +316,15 @@ pub(crate) struct Expected(Charge);
 impl Expected {
     /// Returns `None` if the current task has no claims.
     pub(crate) fn new() -> Option<Expected> {
+        Expected::several(1)
+    }
+
+    /// Returns one charge for `count` responses, or `None` if the current task has no claims.
+    pub(crate) fn several(count: usize) -> Option<Expected> {
         let account = Claims::current_account()?;
         let recent_bytes = account.expected_bytes.load(Ordering::Relaxed); // Relaxed: only a size
         let mut charge = account.charge_for_data();
-        charge.set(recent_bytes.min(account.turn_bytes()));
+        charge.set(recent_bytes.saturating_mul(count).min(account.turn_bytes()));
         Some(Expected(charge))
     }
 

@@ -65,6 +65,20 @@ impl Server {
 }
 
 #[tokio::test(start_paused = true)]
+async fn work_under_a_lock_passes_the_queue_but_needs_free_memory() {
+    let server = Server::full();
+    let _loan = server.reserved(20 * MIB);
+
+    let mut first = server.account().charge_for_work();
+    assert_eq!(first.reserve_now(40 * MIB), Ok(()));
+    let refusal = server.account().charge_for_work().reserve_now(40 * MIB).unwrap_err();
+    assert_eq!((refusal.needed_bytes, refusal.free_bytes), (40 * MIB, 20 * MIB));
+
+    server.set_resident(FULL.bound);
+    assert_eq!(server.account().charge_for_work().reserve_now(FULL.assured_loan_bytes()), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_client_at_a_time_exceeds_the_shared_part() {
     let server = Server::full();
     let shared = server.reserved(SHARED_BYTES);

@@ -12,6 +12,7 @@ use kvd_two_phase::{Change, PerPartition, ReadResult};
 use kvd_types::{Command, Database, Error, Now, Reply, Revision};
 
 use super::codec::WireId;
+use super::cross_partition::allowance::Allowance;
 use super::cross_partition::command::Runnable;
 use super::cross_partition::read_set::{ReadSet, RequestedKeys};
 use super::cross_partition::{CrossResult, Intent};
@@ -20,6 +21,7 @@ use super::rpc::WirePrincipal;
 use super::subtransactions::{SubtransactionOp, SubtransactionRequest, Written};
 use super::transactions;
 use crate::access::{Access, is_read};
+use crate::budget::claims;
 use crate::context::{Context, Executed, PartitionVersions, Receipt};
 use crate::error::StoreError;
 
@@ -138,17 +140,28 @@ impl Partitioned {
         let call = async |partition: u16, id, order| {
             self.call(partition, &SubtransactionRequest { id, principal: WirePrincipal::of(principal), order }).await
         };
-        let reading = keys.parts.iter().map(async |(partition, request)| {
-            let placed = request.keys.keys().next().map(|key| (key.0.clone(), *partition));
-            let (_, subtransaction) =
-                transactions::bind(self, principal, id, placed).await?.ok_or(StoreError::Internal)?;
-            let response = call(*partition, subtransaction, SubtransactionOp::Read(request.clone())).await?;
-            Ok::<_, StoreError>(((*partition, subtransaction), (*partition, response.found)))
-        });
-        // Wait for all reads even if one fails, so that no subtransaction stays busy.
-        let (ids, found): (PerPartition<WireId>, PerPartition<ReadResult>) =
-            join_all(reading).await.into_iter().collect::<Result<_, _>>()?;
-        cx.limits.check_reply_bytes(found.values().map(ReadResult::bytes).sum())?;
+        let mut allowance = Allowance::new(&keys.parts);
+        let (ids, found) = loop {
+            let reading = keys.parts.iter().map(async |(partition, request)| {
+                let placed = request.keys.keys().next().map(|key| (key.0.clone(), *partition));
+                let (_, subtransaction) =
+                    transactions::bind(self, principal, id, placed).await?.ok_or(StoreError::Internal)?;
+                let read = SubtransactionOp::Read(allowance.limit(*partition, request));
+                let response = call(*partition, subtransaction, read).await?;
+                Ok::<_, StoreError>(((*partition, subtransaction), (*partition, response.found)))
+            });
+            // Wait for all reads even if one fails, so that no subtransaction stays busy.
+            let (ids, found): (PerPartition<WireId>, PerPartition<ReadResult>) =
+                join_all(reading).await.into_iter().collect::<Result<_, _>>()?;
+            cx.limits.check_reply_bytes(found.values().map(ReadResult::bytes).sum())?;
+
+            if allowance.accept(&found) {
+                break (ids, found);
+            }
+            if claims::is_refused() {
+                return Err(StoreError::NoResponseMemory);
+            }
+        };
 
         let read_set = ReadSet::new(&keys, found);
         let (outcome, write_set) = runnable.run(read_set.supplied.clone()).await;

@@ -14,12 +14,15 @@ use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, WireId};
 use super::cross_partition::Intent;
+use super::cross_partition::allowance::reserve_for_sending;
 use super::cross_partition::command::Runnable;
-use super::cross_partition::read_set::{content_type, to_value, to_versions};
+use super::cross_partition::read_set::{content_type, to_read_result, to_value};
 use super::records::subtransaction_key;
 use super::router::{Handler, Partitioned, Target};
 use super::rpc::{Kind, Repetition, Rpc, WirePrincipal};
 use crate::blocking;
+use crate::budget::PEERS;
+use crate::budget::account::Account;
 use crate::error::StoreError;
 
 /// An RPC to one subtransaction.
@@ -157,7 +160,9 @@ pub(crate) async fn commit_parts(
     let keys: Vec<Key<'static>> = checks.iter().map(|check| check.key.clone()).collect();
     let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None };
     let (runnable, wanted) = Runnable::new(&store.node, Command::Transaction(whole), &|_| true);
-    let result = runnable.across(store, (principal.clone(), None), wanted, intent).await;
+    // The client may be connected to another node, so the commit has an account of its own.
+    let committing = async || runnable.across(store, (principal.clone(), None), wanted.clone(), intent).await;
+    let (result, _claims) = Account::new(&PEERS, None).bounded(committing).await?;
     let result = result.map_err(ended)?;
 
     let revision = result.revisions().highest();
@@ -213,6 +218,7 @@ impl SubtransactionRequest {
 
         at.group.wait_for_clock().await;
         let _reserved = storage.transactions.reserve(subtransaction_key(self.id), &commands, false).await?;
+        let _charge = if let SubtransactionOp::Read(want) = &self.order { reserve_for_sending(want)? } else { None };
         let mut lease = storage.transactions.lease(subtransaction_key(self.id), &commands)?;
         let engine = storage.engine.clone();
         let limits = storage.limits.clone();
@@ -220,22 +226,23 @@ impl SubtransactionRequest {
         let running = blocking::run(move |_| {
             let mut worker = engine.worker();
             let now = engine.now();
-            let mut found = ReadResult { now_ms: Some(now.wall_ms()), ..ReadResult::default() };
+            let now_ms = Some(now.wall_ms());
             let SubtransactionOp::Read(want) = order else {
                 commands.iter().try_for_each(|command| lease.execute(&engine, &mut worker, command).map(drop))?;
-                return Ok(found);
+                return Ok(ReadResult { now_ms, ..ReadResult::default() });
             };
 
+            let mut read_revision = 0;
             let read =
                 |key: &Key<'static>| match lease.execute(&engine, &mut worker, &Command::Peek { key: key.clone() })? {
                     Reply::Got { entry, revision } => {
-                        found.revision = revision.0;
+                        read_revision = revision.0;
                         Ok(entry)
                     }
                     other => unreachable!("a peek returns an entry: {other:?}"),
                 };
-            found.versions = to_versions(&want, read, &limits, now)?;
-            Ok::<_, Error>(found)
+            let found = to_read_result(&want, read, &limits, now)?;
+            Ok::<_, Error>(ReadResult { revision: read_revision, now_ms, ..found })
         });
         Ok(SubtransactionResponse { found: running.await??, ..SubtransactionResponse::default() })
     }

@@ -3,11 +3,13 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `allowance` | Reserves the memory for the values before the partitions send them |
 //! | `read_set` | Converts read results into transaction input, and the write set into changes |
 //! | `command` | Runs an engine command in such a transaction |
 //! | `steps` | Sends protocol messages as RPCs, and runs the recovery task |
 //! | `part` | Implements the protocol's store interface for a replica |
 
+pub(crate) mod allowance;
 pub(crate) mod command;
 pub(crate) mod part;
 pub(crate) mod read_set;
@@ -24,12 +26,13 @@ use kvd_rest::partitions::Revisions;
 use kvd_two_phase::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
 use kvd_types::{Error, Now, ReadOnly, Revision};
 
+use self::allowance::Allowance;
 use self::read_set::{ReadSet, RequestedKeys};
 use self::steps::LeaderNetwork;
 use super::admission::Weight;
 use super::router::{Failed, Partitioned, no_response};
 use super::rpc::{Group, WirePrincipal};
-use crate::budget::claims::{self, Refusal};
+use crate::budget::claims;
 use crate::error::StoreError;
 
 /// The number of copies of the changes that a commit adds. The primary partition logs all of them with its decision and
@@ -117,81 +120,111 @@ impl Partitioned {
                 return Err(StoreError::NoResponseMemory);
             }
 
-            let is_local = intent == Intent::LocalRead;
-            let waits = intent == Intent::WriteWithRevisions;
-            let network = LeaderNetwork::new(self, Some(principal), is_local);
-            let plan = Plan { is_local, waits, ..self.plan(wanted.parts.clone()) };
-
-            let mut work = async |found: PerPartition<ReadResult>| {
-                let read_set = ReadSet::new(&wanted, found);
-                let mut write_set = request.evaluate(Arc::clone(&read_set.supplied)).await;
-                let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
-                // Only the statistics are needed after the commit.
-                if let Some(write_set) = &mut write_set {
-                    write_set.writes = Vec::new();
+            let network = LeaderNetwork::new(self, Some(principal), intent == Intent::LocalRead);
+            let mut allowance = Allowance::new(&wanted.parts);
+            loop {
+                if let Some(result) =
+                    self.run_within(&mut allowance, (&network, writer), &wanted, intent, request).await?
+                {
+                    return Ok(result);
                 }
-                ((read_set.into_result(()), write_set), changes)
-            };
+                if claims::is_refused() {
+                    return Err(StoreError::NoResponseMemory);
+                }
+            }
+        })
+    }
 
-            let lamport_clock = &self.node.lamport_clock;
-            let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
-            let ((mut result, write_set), applied) = match intent {
-                Intent::LocalRead | Intent::Read => {
-                    let found =
-                        self.admission.run(weight, pin!(kvd_two_phase::read(&network, lamport_clock, plan))).await;
-                    let found = found.map_err(|failure| self.error_of(failure))?;
-                    if !claims::claim(claims::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
+    /// Runs a request. Returns `None`, without a change, if its values exceed the allowance.
+    async fn run_within(
+        self: &Rc<Self>,
+        allowance: &mut Allowance,
+        (network, writer): (&LeaderNetwork, Option<&str>),
+        wanted: &RequestedKeys,
+        intent: Intent,
+        request: &mut dyn Evaluate,
+    ) -> Result<Option<CrossResult<()>>, StoreError> {
+        let is_local = intent == Intent::LocalRead;
+        let waits = intent == Intent::WriteWithRevisions;
+        let parts = wanted.parts.iter().map(|(partition, part)| (*partition, allowance.limit(*partition, part)));
+        let plan = Plan { is_local, waits, ..self.plan(parts.collect()) };
+
+        let mut work = async |found: PerPartition<ReadResult>| {
+            let read_set = ReadSet::new(wanted, found);
+            let mut write_set = request.evaluate(Arc::clone(&read_set.supplied)).await;
+            let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
+            // Only the statistics are needed after the commit.
+            if let Some(write_set) = &mut write_set {
+                write_set.writes = Vec::new();
+            }
+            ((read_set.into_result(()), write_set), changes)
+        };
+
+        let lamport_clock = &self.node.lamport_clock;
+        let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
+        let ((mut result, write_set), applied) = match intent {
+            Intent::LocalRead | Intent::Read => {
+                let found = self.admission.run(weight, pin!(kvd_two_phase::read(network, lamport_clock, plan))).await;
+                let found = found.map_err(|failure| self.error_of(failure))?;
+                if !allowance.accept(&found) {
+                    return Ok(None);
+                }
+                if !claims::claim(claims::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
+                    return Err(StoreError::NoResponseMemory);
+                }
+                (work(found).await.0, PerPartition::new())
+            }
+            Intent::Write | Intent::WriteWithRevisions => {
+                let mut claimed_bytes = 0;
+                let admitted = async |found: PerPartition<ReadResult>| {
+                    let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
+                    let admission = check_access(&found, writer);
+                    // The claim comes first, so that a request which cannot run is refused without receiving its values.
+                    let is_admitted = claims::admit(bytes) && allowance.accept(&found);
+                    let worked = if is_admitted { Some(work(found).await) } else { None };
+
+                    // After a conflict, the claim of the earlier attempt still holds.
+                    let changes = worked.iter().flat_map(|(_, changes)| changes.values());
+                    let copied_bytes = CHANGE_COPIES * changes.map(Change::required_bytes).sum::<u64>() as usize;
+                    // The values that were read stay in memory beside the copies, if the changes or the response share them.
+                    let commit_bytes = copied_bytes + bytes.min(copied_bytes);
+                    if claims::claim_working(commit_bytes.saturating_sub(claimed_bytes)) {
+                        claimed_bytes = claimed_bytes.max(commit_bytes);
+                    }
+
+                    // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
+                    // refused request, which would include the RPCs that release the locks.
+                    match (claims::take_refusal(), worked) {
+                        (None, Some((done, changes))) => match admission {
+                            Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
+                            _ => (Ok(Ok(done)), changes),
+                        },
+                        (refusal, _) => (Err(refusal), PerPartition::new()),
+                    }
+                };
+                let written = self
+                    .admission
+                    .run(weight, pin!(kvd_two_phase::write(network, lamport_clock, plan, admitted)))
+                    .await;
+                match written.map_err(|failure| self.error_of(failure))? {
+                    (Ok(done), applied) => (done?, applied),
+                    (Err(None), _) => return Ok(None),
+                    (Err(Some(refusal)), _) => {
+                        claims::refuse(refusal);
                         return Err(StoreError::NoResponseMemory);
                     }
-                    (work(found).await.0, PerPartition::new())
                 }
-                Intent::Write | Intent::WriteWithRevisions => {
-                    let mut claimed_bytes = 0;
-                    let admitted = async |found: PerPartition<ReadResult>| {
-                        let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
-                        let admission = check_access(&found, writer);
-                        let worked = if claims::admit(bytes) { Some(work(found).await) } else { None };
-
-                        // After a conflict, the claim of the earlier attempt still holds.
-                        let changes = worked.iter().flat_map(|(_, changes)| changes.values());
-                        let commit_bytes = CHANGE_COPIES * changes.map(Change::required_bytes).sum::<u64>() as usize;
-                        if claims::claim_working(commit_bytes.saturating_sub(claimed_bytes)) {
-                            claimed_bytes = claimed_bytes.max(commit_bytes);
-                        }
-
-                        // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
-                        // refused request, which would include the RPCs that release the locks.
-                        match (claims::take_refusal(), worked) {
-                            (None, Some((done, changes))) => match admission {
-                                Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
-                                _ => (Ok(Ok(done)), changes),
-                            },
-                            (refusal, _) => (Err(refusal.unwrap_or(Refusal::Budget(bytes))), PerPartition::new()),
-                        }
-                    };
-                    let written = self
-                        .admission
-                        .run(weight, pin!(kvd_two_phase::write(&network, lamport_clock, plan, admitted)))
-                        .await;
-                    match written.map_err(|failure| self.error_of(failure))? {
-                        (Ok(done), applied) => (done?, applied),
-                        (Err(refusal), _) => {
-                            claims::refuse(refusal);
-                            return Err(StoreError::NoResponseMemory);
-                        }
-                    }
-                }
-            };
-
-            result
-                .written
-                .0
-                .extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
-            if let Some(write_set) = write_set {
-                self.nodes.local.with_worker(|worker| write_set.count(worker));
             }
-            Ok(result)
-        })
+        };
+
+        result
+            .written
+            .0
+            .extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
+        if let Some(write_set) = write_set {
+            self.nodes.local.with_worker(|worker| write_set.count(worker));
+        }
+        Ok(Some(result))
     }
 
     /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.

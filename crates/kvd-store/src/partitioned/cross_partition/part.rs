@@ -16,7 +16,8 @@ use kvd_two_phase::{
 use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
 use tokio::time::timeout;
 
-use super::read_set::{content_type, kind, to_versions};
+use super::allowance::reserve_for_sending;
+use super::read_set::{content_type, kind, to_read_result};
 use crate::blocking;
 use crate::context::Receipt;
 use crate::error::StoreError;
@@ -86,6 +87,7 @@ impl Store for ReplicaStore {
             handle.wait_for_clock().await;
         }
 
+        let _charge = reserve_for_sending(want)?;
         let want = want.clone();
         let has_time = !handle.is_clock_paused() || self.engine().has_expiries();
         let reading = self.work(want.keys.len(), move |engine, worker| {
@@ -105,16 +107,15 @@ impl Store for ReplicaStore {
                 }
                 Ok(entry)
             };
-            let versions = to_versions(&want, read, &limits, now)?;
+            let found = to_read_result(&want, read, &limits, now)?;
 
             Ok(ReadResult {
-                versions,
                 revision: revision.0,
                 now_ms: has_time.then(|| now.wall_ms()),
                 available_bytes: reserve_bytes,
-                count: 0,
                 credit,
                 read_only: is_held.then(|| engine.read_only()).flatten().map(|mode| mode.encode()),
+                ..found
             })
         });
         reading.await?.map_err(|error: Error| StoreError::from(error).into())

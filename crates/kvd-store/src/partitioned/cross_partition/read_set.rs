@@ -82,13 +82,15 @@ pub(crate) fn to_value(entry: Entry, now: Now) -> Value {
     }
 }
 
-/// Converts the entries of `want`'s keys for sending to another node. Fails if the needed values exceed the size limit.
-pub(crate) fn to_versions(
+/// Converts the entries of `want`'s keys for sending to another node, or only measures them if they exceed its allowance.
+/// Fails if the needed values exceed the size limit.
+pub(crate) fn to_read_result(
     want: &KeyRequest,
     mut read: impl FnMut(&Key<'static>) -> Result<Option<Entry>, Error>,
     limits: &Limits,
     now: Now,
-) -> Result<Vec<Option<Version>>, Error> {
+) -> Result<ReadResult, Error> {
+    let allowed_bytes = want.allowed_bytes.unwrap_or(usize::MAX);
     let mut versions = Vec::with_capacity(want.keys.len());
     let mut bytes = 0;
     for (WireKey(key), needs_value) in &want.keys {
@@ -107,10 +109,16 @@ pub(crate) fn to_versions(
             entry.collection = None;
         }
 
-        let revision = entry.revision.0;
-        versions.push(Some(Version(to_value(entry, now), revision)));
+        if bytes <= allowed_bytes {
+            let revision = entry.revision.0;
+            versions.push(Some(Version(to_value(entry, now), revision)));
+        }
     }
-    Ok(versions)
+
+    if bytes > allowed_bytes {
+        return Ok(ReadResult { withheld_bytes: Some(bytes), ..ReadResult::default() });
+    }
+    Ok(ReadResult { versions, ..ReadResult::default() })
 }
 
 /// Returns the type of a collection received from another node, or `None` for a string.
