@@ -50,6 +50,10 @@ LONG_VALUES: Contents = {
     **{f"merged-{number}": [f"set merged-{number} VALUEVALUEVALUE"] for number in range(6)},
 }
 
+# Each of these has 100 MB of values, which one request can read across the partitions. A REST batch has at most 10,000 keys.
+KILOBYTES: Contents = {f"v{batch}:0": [f"mset [v{batch}:# KILOBYTE]1000"] for batch in range(100)}
+TEN_KILOBYTES: Contents = {f"v{batch}:0": [f"mset [v{batch}:# {'KILOBYTE' * 10}]100"] for batch in range(100)}
+
 
 class Dataset(Enum):
     """The contents of a store, and the share of `memory.max` up to which other keys fill it."""
@@ -57,6 +61,8 @@ class Dataset(Enum):
     COMMON = (COMMON, 0.9)
     SORTED_SETS = (SORTED_SETS, 0.9)
     LONG_VALUES = (LONG_VALUES, 0.9)
+    KILOBYTES = (KILOBYTES, 0.9)
+    TEN_KILOBYTES = (TEN_KILOBYTES, 0.9)
     EMPTY = (Contents(), 0.0)
 
     def __init__(self, contents: Contents, fullness: float) -> None:

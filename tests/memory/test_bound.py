@@ -4,7 +4,7 @@ import asyncio
 import re
 import resource
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -12,8 +12,10 @@ import pytest
 from harness.bounds import MIB
 from harness.checks import Failure, expect
 from harness.server import UNAVAILABLE, Server
+from memory import across
 from memory.case import Case
 from memory.cases import CASES
+from memory.datasets import Dataset
 from memory.load import Behaviour, Load
 from memory.store import MEMORY_MAX, Store, Topology
 from memory.stores import Stores
@@ -90,6 +92,44 @@ def test_the_bound_holds(stores: Stores, mode: Topology, behaviour: Behaviour, c
         pytest.fail(f"{summary}: {'; '.join(problems)}. The logs are in {store.cluster.nodes[0].lab.directory}", pytrace=False)
 
     store.cap.reset()
+
+
+@contextmanager
+def partitions_within_bound(stores: Stores, dataset: Dataset) -> Iterator[Server]:
+    """Yields a node of a filled, partitioned store, and then checks the peaks of all nodes."""
+    store = stores.get(Topology.PARTITIONS, dataset)
+    try:
+        store.fill()
+        yield store.entry()
+        assert not store.cap.is_exceeded()
+    except BaseException:
+        stores.discard()
+        raise
+    finally:
+        print(store.cap.describe())
+    store.cap.reset()
+
+
+@pytest.mark.parametrize("case", across.REQUESTS)
+def test_a_read_across_partitions_is_refused_before_the_bound(stores: Stores, case: str) -> None:
+    send, dataset = across.REQUESTS[case]
+    with partitions_within_bound(stores, dataset) as node:
+        keys = across.keys_of(dataset, megabytes=100)
+        assert NO_ROOM.search(send(node, keys) or "no error")
+        assert node.call("TTL", keys[0]) == node.call("TTL", keys[-1]) == -1
+
+        # A request that fits succeeds, which also shows that the refused request has released its locks.
+        assert send(node, across.keys_of(dataset, megabytes=5)) is None
+
+
+def test_a_commit_across_partitions_is_refused_before_the_bound(stores: Stores) -> None:
+    with partitions_within_bound(stores, Dataset.EMPTY) as node:
+        assert NO_ROOM.search(across.commit(node, megabytes=60) or "no error")
+        assert node.call("DBSIZE") == 0
+
+        assert across.commit(node, megabytes=5) is None
+        assert node.call("DBSIZE") == 500
+        node.call("FLUSHDB")
 
 
 def run_case(store: Store, case: Case, behaviour: Behaviour) -> None:
