@@ -1,8 +1,8 @@
 //! A Redis connection moves between a follower and the leader, while its client sends requests at any time.
 //!
-//! The follower relays everything from the first request that needs the leader. Whenever the leader has served its input and keeps
-//! no state for the connection, it reports how much it has served. The follower takes the connection back if that is all that it
-//! has relayed.
+//! The follower relays everything from the first request that needs the leader. Whenever the leader has served its input and
+//! keeps no state for the connection, it reports how much it has served. The follower takes the connection back if that is all
+//! that it has relayed.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
 //! lives as long as the client's and the leader's term.
 //!
-//! A former leader *returns* a write that it has not executed. Its response has the request's body, so a follower can send the write
-//! again without keeping a copy.
+//! A former leader *returns* a write that it has not executed. Its response has the request's body, so a follower can send the
+//! write again without keeping a copy.
 
 use std::future::pending;
 use std::pin::{Pin, pin};

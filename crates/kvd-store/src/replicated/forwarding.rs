@@ -1,7 +1,7 @@
 //! Connects a follower to the leader on behalf of a client, and confines that client's writes to one term.
 //!
-//! A follower gives up a request when the leader changes, and its client may then write again. A forwarded write therefore carries
-//! the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model.
+//! A follower gives up a request when the leader changes, and its client may then write again. A forwarded write therefore
+//! carries the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model.
 
 use futures_util::future::BoxFuture;
 use kvd_cluster::{Client, Outgoing, Peer, Purpose};

@@ -188,7 +188,8 @@ impl Member {
     }
 
     /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A request that was
-    /// forwarded without a term waits for this member to become the leader, unless this member has just transferred the leadership.
+    /// forwarded without a term waits for this member to become the leader, unless this member has just transferred the
+    /// leadership.
     pub async fn remote_leader(&self, is_forwarded: bool) -> Result<Option<Peer>, StoreError> {
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {

@@ -102,8 +102,8 @@ impl Writes {
     }
 }
 
-/// Holds back all writes with a script, sends writes to the `clients` members, and calls `transfer`. It returns the member that is
-/// then the leader.
+/// Holds back all writes with a script, sends writes to the `clients` members, and calls `transfer`. It returns the member that
+/// is then the leader.
 fn check_writes_behind_a_script(mut nodes: Nodes, clients: &[usize], transfer: impl FnOnce(&mut Nodes) -> usize) {
     for _ in clients {
         open(&nodes[0]).run_line("RPUSH jobs job");

@@ -65,8 +65,8 @@ fn open_queue(session: &mut Session<'_>) {
     session.client.info().queued = Some(0);
 }
 
-/// Queues the requests of a transaction that has begun on another member, which has sent their replies. A request that this member
-/// rejects makes EXEC fail.
+/// Queues the requests of a transaction that has begun on another member, which has sent their replies. A request that this
+/// member rejects makes EXEC fail.
 pub(crate) fn restore_queue(session: &mut Session<'_>, requests: &Requests) {
     open_queue(session);
     for request in requests.iter() {

@@ -1,15 +1,17 @@
-//! Passes a follower's connection to the leader for the requests that need it, and takes it back afterwards.
+//! Moves a connection between members. A follower passes it to the leader for the requests that need it, and takes it back
+//! afterwards. A former leader hands it back.
 
 use std::future::pending;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
+use kvd_engine::Position;
 use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
 use tokio::time::timeout;
 
 use super::Connection;
-use crate::resp::proxy::{ConnectionState, Downstream, Handover, Proxied, Upstream};
+use crate::resp::proxy::{self, ConnectionState, Downstream, Handover, Proxied, Upstream};
 use crate::resp::service::IoBuffers;
 
 /// Waits until the leader sends something for an idle connection. Returns `false` if it closes its side instead.
@@ -21,6 +23,7 @@ pub(super) async fn has_input_from(upstream: &mut Option<Box<Upstream>>) -> bool
     }
 }
 
+/// Passing a connection to the leader and back.
 impl Connection<'_> {
     /// Gives a proxied connection the state that it had on the proxying member. Returns the Redis error text on failure.
     pub(super) fn adopt(&mut self, state: ConnectionState) -> Result<(), &'static str> {
@@ -139,5 +142,98 @@ impl Connection<'_> {
         {
             notices.write(marker, &mut self.session);
         }
+    }
+}
+
+/// Changes of the leadership.
+impl Connection<'_> {
+    /// Returns whether this connection's requests need an admission, because they may run on the leader of a cluster.
+    #[inline]
+    pub(super) fn needs_admission(&self) -> bool {
+        self.session.store.is_some_and(|store| store.confirms_reads()) && self.admission.is_none()
+    }
+
+    /// Waits for any leadership transfer in progress, and delays the next one until [`Connection::release_admission`].
+    pub(super) async fn admit(&mut self) {
+        let Some(member) = self.session.server.member() else { return };
+
+        self.admission = Some(member.admit().await);
+        self.mobility.is_admitted.set(true);
+    }
+
+    /// Lets the leadership move, unless the client is in the middle of a transaction that cannot move with it.
+    #[inline]
+    pub(super) fn release_admission(&mut self) {
+        if self.admission.is_some() {
+            self.mobility.is_pinned.set(!ConnectionState::can_move(&self.session));
+            if ConnectionState::can_move_transaction(&self.session) {
+                self.drop_admission();
+            }
+        }
+    }
+
+    pub(super) fn drop_admission(&mut self) {
+        self.admission = None;
+        self.mobility.is_admitted.set(false);
+    }
+
+    /// Hands back a connection that was proxied before all members were upgraded, so that it returns with a term.
+    #[inline]
+    pub(super) fn move_if_term_is_missing(&self) {
+        let session = &self.session;
+        let lacks_term =
+            session.origin.is_some_and(|origin| origin.info.marker.is_some() && origin.info.term.is_none());
+        if lacks_term
+            && session.store.is_some_and(Store::has_keys)
+            && session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms())
+            && ConnectionState::can_move(session)
+        {
+            self.mobility.must_move.set(true);
+        }
+    }
+
+    /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being
+    /// handed back.
+    #[inline]
+    pub(super) fn note_move(&mut self) {
+        if self.mobility.must_move() {
+            self.session.receipt.position = Position::NONE;
+            self.session.should_close |= !ConnectionState::can_move(&self.session);
+            self.mobility.must_move.set(self.session.is_proxied());
+        }
+    }
+
+    /// Takes a new admission after a wait for the client. Returns whether the leadership has moved meanwhile.
+    pub(super) async fn has_moved_during_send(&mut self) -> bool {
+        if !self.needs_admission() {
+            return false;
+        }
+
+        self.admit().await;
+        self.mobility.must_move()
+    }
+
+    /// Ends the connection between two responses. A proxied connection that must move is handed back.
+    pub(super) async fn end(&mut self, parser: &mut Parser, input: &[u8]) -> io::Result<()> {
+        if self.must_hand_back(parser) && !self.session.should_close {
+            let parser = std::mem::replace(parser, Parser::new(&self.session.server.config.limits));
+            Box::pin(self.hand_back(&parser.into_unparsed(input))).await
+        } else {
+            Box::pin(self.socket.send(&[], false)).await
+        }
+    }
+
+    /// Returns whether a proxied connection must move now. A request that is being skipped cannot, because it has its reply.
+    #[inline]
+    pub(super) fn must_hand_back(&self, parser: &Parser) -> bool {
+        self.mobility.must_move() && self.session.is_proxied() && !parser.is_skipping()
+    }
+
+    /// Returns the connection to the member that proxies it. Does nothing if that member cannot take it.
+    pub(super) async fn hand_back(&mut self, unexecuted: &[u8]) -> io::Result<()> {
+        let marker = self.session.origin.and_then(|origin| origin.info.marker.as_deref());
+        let Some(marker) = marker.filter(|_| ConnectionState::can_move(&self.session)) else { return Ok(()) };
+
+        proxy::hand_back(&mut self.socket, marker, Some(&self.session), unexecuted).await
     }
 }

@@ -1,18 +1,13 @@
 //! Decides what happens to a connection when its member loses the leadership.
 //!
-//! After a planned transfer the connection *moves*: its transaction, the requests that have not run, and a blocking command that has
-//! found nothing continue on the next leader. Any other loss closes the connection, and so does state that cannot move.
+//! After a planned transfer the connection *moves*: its transaction, the requests that have not run, and a blocking command that
+//! has found nothing continue on the next leader. Any other loss closes the connection, and so does state that cannot move.
 
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::task::Poll;
 
-use kvd_engine::Position;
-use kvd_resp::parse::Parser;
-use kvd_store::Store;
-
-use super::Connection;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
@@ -26,9 +21,9 @@ pub(super) struct Mobility {
     /// Whether the connection cannot move now.
     pub(super) is_pinned: Cell<bool>,
     /// Whether the leadership has been transferred, and the connection has not reacted yet.
-    must_move: Cell<bool>,
+    pub(super) must_move: Cell<bool>,
     /// Whether the connection has an admission, so that it may be in the middle of a request.
-    is_admitted: Cell<bool>,
+    pub(super) is_admitted: Cell<bool>,
 }
 
 impl Mobility {
@@ -42,8 +37,8 @@ impl Mobility {
     }
 }
 
-/// Returns a proxied connection if this member is its leader, with its state if that has been sent. Otherwise hands the connection
-/// back or refuses it.
+/// Returns a proxied connection if this member is its leader, with its state if that has been sent. Otherwise hands the
+/// connection back or refuses it.
 pub(super) async fn accept_proxied(
     server: &ServerState,
     mut stream: Stream,
@@ -113,97 +108,5 @@ pub(super) async fn follow_leadership(
         () = must_close => Ok(()),
         () = has_outlived_term => Ok(()),
         served = serving => served,
-    }
-}
-
-impl Connection<'_> {
-    /// Returns whether this connection's requests need an admission, because they may run on the leader of a cluster.
-    #[inline]
-    pub(super) fn needs_admission(&self) -> bool {
-        self.session.store.is_some_and(|store| store.confirms_reads()) && self.admission.is_none()
-    }
-
-    /// Waits for any leadership transfer in progress, and delays the next one until [`Connection::release_admission`].
-    pub(super) async fn admit(&mut self) {
-        let Some(member) = self.session.server.member() else { return };
-
-        self.admission = Some(member.admit().await);
-        self.mobility.is_admitted.set(true);
-    }
-
-    /// Lets the leadership move, unless the client is in the middle of a transaction that cannot move with it.
-    #[inline]
-    pub(super) fn release_admission(&mut self) {
-        if self.admission.is_some() {
-            self.mobility.is_pinned.set(!ConnectionState::can_move(&self.session));
-            if ConnectionState::can_move_transaction(&self.session) {
-                self.drop_admission();
-            }
-        }
-    }
-
-    pub(super) fn drop_admission(&mut self) {
-        self.admission = None;
-        self.mobility.is_admitted.set(false);
-    }
-
-    /// Hands back a connection that was proxied before all members were upgraded, so that it returns with a term.
-    #[inline]
-    pub(super) fn move_if_term_is_missing(&self) {
-        let session = &self.session;
-        let lacks_term =
-            session.origin.is_some_and(|origin| origin.info.marker.is_some() && origin.info.term.is_none());
-        if lacks_term
-            && session.store.is_some_and(Store::has_keys)
-            && session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms())
-            && ConnectionState::can_move(session)
-        {
-            self.mobility.must_move.set(true);
-        }
-    }
-
-    /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being
-    /// handed back.
-    #[inline]
-    pub(super) fn note_move(&mut self) {
-        if self.mobility.must_move() {
-            self.session.receipt.position = Position::NONE;
-            self.session.should_close |= !ConnectionState::can_move(&self.session);
-            self.mobility.must_move.set(self.session.is_proxied());
-        }
-    }
-
-    /// Takes a new admission after a wait for the client. Returns whether the leadership has moved meanwhile.
-    pub(super) async fn has_moved_during_send(&mut self) -> bool {
-        if !self.needs_admission() {
-            return false;
-        }
-
-        self.admit().await;
-        self.mobility.must_move()
-    }
-
-    /// Ends the connection between two responses. A proxied connection that must move is handed back.
-    pub(super) async fn end(&mut self, parser: &mut Parser, input: &[u8]) -> io::Result<()> {
-        if self.must_hand_back(parser) && !self.session.should_close {
-            let parser = std::mem::replace(parser, Parser::new(&self.session.server.config.limits));
-            Box::pin(self.hand_back(&parser.into_unparsed(input))).await
-        } else {
-            Box::pin(self.socket.send(&[], false)).await
-        }
-    }
-
-    /// Returns whether a proxied connection must move now. A request that is being skipped cannot, because it has its reply.
-    #[inline]
-    pub(super) fn must_hand_back(&self, parser: &Parser) -> bool {
-        self.mobility.must_move() && self.session.is_proxied() && !parser.is_skipping()
-    }
-
-    /// Returns the connection to the member that proxies it. Does nothing if that member cannot take it.
-    pub(super) async fn hand_back(&mut self, unexecuted: &[u8]) -> io::Result<()> {
-        let marker = self.session.origin.and_then(|origin| origin.info.marker.as_deref());
-        let Some(marker) = marker.filter(|_| ConnectionState::can_move(&self.session)) else { return Ok(()) };
-
-        proxy::hand_back(&mut self.socket, marker, Some(&self.session), unexecuted).await
     }
 }

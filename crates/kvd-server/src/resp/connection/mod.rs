@@ -7,8 +7,8 @@
 //! | `output` | Sending responses and push messages |
 //! | `overflow` | Refusing the rest of a pipeline that is too long |
 //! | `waiting` | Waiting for a blocked request |
-//! | `forwarding` | Passing a follower's connection to the leader, and taking it back |
-//! | `leadership` | Moving or closing the connection when the leader changes |
+//! | `forwarding` | Moving the connection to the leader and back |
+//! | `leadership` | Deciding whether the connection moves or closes when the leader changes |
 
 mod forwarding;
 mod input;
