@@ -159,7 +159,7 @@ mod tests {
     use crate::{Collection, Draft, Kind};
 
     fn with_member(base: &Collection, number: usize) -> Collection {
-        let mut draft = Draft::after(base);
+        let mut draft = Draft::taking(base.clone(), &MemoryAccount::default());
         draft.put(number.to_string().as_bytes(), b"value");
         draft.finish().0
     }

@@ -2,11 +2,11 @@
 
 use kvd_tree::{Pair, Tree};
 
-use crate::Contents;
 use crate::hashing::name_hash;
 use crate::keys::{score_of, score_order};
+use crate::version::Version;
 
-impl Contents {
+impl Version<'_> {
     pub(crate) fn fill_list(&mut self, elements: &[&[u8]]) {
         let pairs: Vec<_> = elements.iter().map(|value| Pair { head: &[], tail: &[], value }).collect();
         self.fill(pairs.iter().copied(), |trees| trees.sequence = Tree::from_sorted(&pairs).into());

@@ -5,9 +5,11 @@ use std::ops::Range;
 
 use kvd_tree::Disposal;
 
-use crate::keys::{ORDER_BYTES, number_of, score_from_order, score_of, score_order, with_index_key, with_member_key};
-use crate::version::Trees;
-use crate::{Contents, Damaged, Direction, Edit, Kind, Section};
+use crate::keys::{
+    ORDER_BYTES, PackedScore, number_of, score_from_order, score_of, score_order, with_index_key, with_member_key,
+};
+use crate::version::{Trees, Version};
+use crate::{Damaged, Direction, Edit, Kind, Section};
 
 const WRONG_KIND: Damaged = Damaged("an edit does not fit the type of its collection");
 const PAST_THE_END: Damaged = Damaged("an edit has a rank past the end of its collection");
@@ -37,7 +39,7 @@ impl ScoreChange {
     }
 }
 
-impl Contents {
+impl Version<'_> {
     /// Checks and applies an edit. Returns whether it changed anything.
     #[inline(always)]
     pub(crate) fn apply(&mut self, edit: Edit<'_>) -> Result<bool, Damaged> {
@@ -169,10 +171,14 @@ impl Contents {
     /// member does not fit.
     fn move_packed(&mut self, index: Option<usize>, name: &[u8], score: f64) -> bool {
         let rank = self.rank_by_score(score, name);
+        let score = PackedScore::new(score);
         let range = match index {
             None => rank..rank,
             Some(index) if rank == index || rank == index + 1 => {
-                return self.overwrite_packed(index, &score.to_le_bytes());
+                if self.overwrite_packed(index, score.as_bytes()) {
+                    return true;
+                }
+                index..index + 1
             }
             Some(index) => {
                 self.splice_packed(index..index + 1, None);
@@ -181,7 +187,7 @@ impl Contents {
             }
         };
 
-        self.splice_packed(range, Some((name, &score.to_le_bytes())))
+        self.splice_packed(range, Some((name, score.as_bytes())))
     }
 
     /// Removes a member of a hash, set or sorted set. Returns whether it existed.

@@ -7,10 +7,24 @@ use std::{fmt, iter};
 use kvd_tree::{Cursor, Pair, Prefetch, Relocation};
 
 use crate::keys::{self, HASH_BYTES, ORDER_BYTES, number_of, score_of, with_index_key, with_member_key};
+use crate::version::Allocation;
 use crate::{Contents, Direction, Kind, Section};
 
 /// An immutable version of a collection. Cloning it takes constant time, and so does dropping it.
-pub struct Collection(pub(crate) Contents);
+#[derive(Clone)]
+pub struct Collection(pub(crate) Allocation);
+
+/// A borrowed version of a collection.
+#[derive(Clone, Copy)]
+pub enum CollectionRef<'c> {
+    Allocated(&'c Collection),
+    /// A small collection in its key's record.
+    Inline(Inline<'c>),
+}
+
+/// Contents without trees.
+#[derive(Clone, Copy)]
+pub struct Inline<'c>(&'c Contents);
 
 /// A cursor over names and their values. It is not an [`Iterator`], because it may assemble each name in a buffer.
 pub struct Pairs<'c, V> {
@@ -49,7 +63,12 @@ impl Collection {
     /// Returns the same size as [`Contents::node_bytes`], in less time.
     #[inline]
     pub fn node_bytes(&self) -> usize {
-        self.counted_node_bytes()
+        self.0.counted_node_bytes()
+    }
+
+    /// Returns the memory that this version takes in a store, apart from its key's record.
+    pub fn stored_bytes(&self) -> usize {
+        self.inline_bytes().map_or_else(|| self.node_bytes(), <[u8]>::len)
     }
 
     /// Estimates the part of [`node_bytes`](Collection::node_bytes) that this version shares with the version before it.
@@ -66,19 +85,70 @@ impl Collection {
     }
 }
 
-impl Clone for Collection {
-    #[inline]
-    fn clone(&self) -> Collection {
-        Collection(self.0.share())
-    }
-}
-
 impl Deref for Collection {
     type Target = Contents;
 
     #[inline]
     fn deref(&self) -> &Contents {
         &self.0
+    }
+}
+
+impl<'c> CollectionRef<'c> {
+    /// Views a copy of [`Contents::inline_bytes`]. Other bytes may cause a panic.
+    #[inline]
+    pub fn inline(bytes: &'c [u8]) -> CollectionRef<'c> {
+        CollectionRef::Inline(Inline(Contents::from_inline_bytes(bytes)))
+    }
+
+    #[inline]
+    pub fn contents(self) -> &'c Contents {
+        match self {
+            CollectionRef::Allocated(collection) => collection,
+            CollectionRef::Inline(Inline(contents)) => contents,
+        }
+    }
+
+    /// Returns a version that outlives the borrow. An inline collection is copied.
+    #[inline(never)]
+    pub fn to_collection(self) -> Collection {
+        match self {
+            CollectionRef::Allocated(collection) => collection.clone(),
+            CollectionRef::Inline(Inline(contents)) => Collection(Allocation::copy_of(contents)),
+        }
+    }
+
+    /// Returns the same size as [`Contents::node_bytes`], in less time.
+    #[inline]
+    pub fn node_bytes(self) -> usize {
+        match self {
+            CollectionRef::Allocated(collection) => collection.node_bytes(),
+            CollectionRef::Inline(Inline(contents)) => contents.unshared_bytes(),
+        }
+    }
+
+    /// Prefetches the start of the version's own allocation, without reading it.
+    #[inline]
+    pub fn prefetch_header(self, request: impl Fn(*const u8)) {
+        if let CollectionRef::Allocated(collection) = self {
+            request(collection.0.address());
+        }
+    }
+}
+
+impl<'c> From<&'c Collection> for CollectionRef<'c> {
+    #[inline]
+    fn from(collection: &'c Collection) -> CollectionRef<'c> {
+        CollectionRef::Allocated(collection)
+    }
+}
+
+impl Deref for CollectionRef<'_> {
+    type Target = Contents;
+
+    #[inline]
+    fn deref(&self) -> &Contents {
+        self.contents()
     }
 }
 
@@ -125,7 +195,8 @@ impl Contents {
     }
 }
 
-/// Hashes, sets and sorted sets. The value of a set's member is empty. These methods do not skip expired fields.
+/// Hashes, sets and sorted sets. The value of a set's member is empty, and [`Contents::decode_score`] reads that of a sorted set's.
+/// These methods do not skip expired fields.
 impl Contents {
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
         if self.is_packed() {
@@ -206,6 +277,12 @@ impl Contents {
 
 /// Sorted sets. Members are ordered by score, and then by name. A score is never NaN or negative zero.
 impl Contents {
+    /// Returns the score for the value of a member.
+    #[inline]
+    pub fn decode_score(value: &[u8]) -> f64 {
+        score_of(value)
+    }
+
     #[inline]
     pub fn score(&self, name: &[u8]) -> Option<f64> {
         self.get(name).map(score_of)

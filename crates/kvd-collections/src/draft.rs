@@ -5,17 +5,18 @@ use std::ops::{Deref, Range};
 
 use crate::change::Put;
 use crate::keys::score_of;
-use crate::{Collection, Contents, Damaged, Edit, Kind, MemoryAccount, ScoreChange, Section, decode};
+use crate::version::Version;
+use crate::{Collection, CollectionRef, Contents, Damaged, Edit, Kind, MemoryAccount, ScoreChange, Section, decode};
 
 /// A collection that is being changed. Its read methods show the changes so far. A method that changes nothing records no edit.
 ///
 /// The edit methods panic if they do not fit the kind of the collection, or get a rank past its end.
-pub struct Draft {
-    contents: Contents,
+pub struct Draft<'b> {
+    contents: Version<'b>,
     edits: Vec<u8>,
 }
 
-impl Deref for Draft {
+impl Deref for Draft<'_> {
     type Target = Contents;
 
     #[inline]
@@ -24,16 +25,28 @@ impl Deref for Draft {
     }
 }
 
-impl Draft {
+impl Draft<'static> {
     /// Starts an empty collection.
-    pub fn new(kind: Kind, account: &MemoryAccount) -> Draft {
-        Draft { contents: Contents::new(kind, account), edits: Vec::new() }
+    pub fn new(kind: Kind, account: &MemoryAccount) -> Draft<'static> {
+        Draft { contents: Version::new(kind, account), edits: Vec::new() }
     }
 
-    /// Starts the version that follows `base`.
+    /// Works like [`Draft::after`], but edits the nodes in place that no other version shares.
     #[inline]
-    pub fn after(base: &Collection) -> Draft {
-        Draft::from(base.clone())
+    pub fn taking(base: Collection, account: &MemoryAccount) -> Draft<'static> {
+        Draft { contents: Version::taking(base.0, account), edits: Vec::new() }
+    }
+}
+
+impl<'b> Draft<'b> {
+    /// Starts the version that follows `base`. It stays in the account of a base with trees, and otherwise joins `account`.
+    #[inline]
+    pub fn after(base: impl Into<CollectionRef<'b>>, account: &'b MemoryAccount) -> Draft<'b> {
+        let contents = match base.into() {
+            CollectionRef::Allocated(base) if base.has_trees() => Version::Allocated(base.0.clone()),
+            base => Version::Borrowed(base.contents(), account),
+        };
+        Draft { contents, edits: Vec::new() }
     }
 
     /// Returns the encoded edits so far.
@@ -43,9 +56,8 @@ impl Draft {
     }
 
     /// Returns the new version and its encoded edits.
-    pub fn finish(mut self) -> (Collection, Vec<u8>) {
-        self.contents.count();
-        (Collection(self.contents), self.edits)
+    pub fn finish(self) -> (Collection, Vec<u8>) {
+        (Collection(self.contents.finish()), self.edits)
     }
 
     /// Applies encoded edits without recording them. After an error, the draft must be dropped.
@@ -199,13 +211,5 @@ impl Draft {
     #[inline(always)]
     fn record(&mut self, edit: Edit<'_>) -> bool {
         self.apply(edit).unwrap_or_else(|damaged| panic!("{damaged}"))
-    }
-}
-
-/// Starts the version that follows a collection. Nodes that no other version shares are edited in place.
-impl From<Collection> for Draft {
-    #[inline]
-    fn from(base: Collection) -> Draft {
-        Draft { contents: base.0, edits: Vec::new() }
     }
 }

@@ -3,6 +3,7 @@
 use std::iter;
 use std::ops::Range;
 
+use crate::version::Version;
 use crate::{Contents, Damaged, Direction};
 
 /// The size of a page. With its leaf's header, a page fills an allocation of 4 KiB.
@@ -40,7 +41,9 @@ impl Contents {
         iter::from_fn(move || cursor.next_parts())
             .map(|pair| ((pair.key_start() >> 32) as usize * PAGE_BYTES, pair.value))
     }
+}
 
+impl Version<'_> {
     pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) -> Result<(), Damaged> {
         let end = offset.checked_add(bytes.len()).filter(|end| *end as u64 <= STRING_BYTES_MAX);
         let end = end.ok_or(Damaged("an edit makes a string longer than 4 GiB"))?;

@@ -4,6 +4,7 @@ use std::iter;
 use std::ops::ControlFlow;
 
 use crate::hashing::hash;
+use crate::keys::score_of;
 use crate::pages::PAGE_BYTES;
 use crate::{Collection, Contents, Direction, Edit, Kind, Pairs, Section};
 
@@ -87,7 +88,10 @@ impl Contents {
         let first = skip..usize::MAX;
         let second = skip.saturating_sub(self.len())..usize::MAX;
         match self.kind() {
-            Kind::Hash | Kind::Set | Kind::SortedSet => {
+            Kind::SortedSet => self.members(first).detached().try_for_each(|(name, value)| {
+                visit(Edit::Put { section: Section::Members, name: &name, value: &score_of(value).to_le_bytes() })
+            }),
+            Kind::Hash | Kind::Set => {
                 put_all(Section::Members, self.members(first))?;
                 put_all(
                     Section::FieldExpiries,

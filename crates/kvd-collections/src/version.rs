@@ -1,41 +1,42 @@
 //! The allocation that holds one version of a collection, and how its memory is accounted for.
 //!
-//! A draft shares its base's allocation until its first edit, and then edits a private one. The account learns of all the
+//! A draft shares or borrows its base until its first edit, and then edits a private allocation. The account learns of all the
 //! draft's allocations at once, when the draft is finished or dropped.
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::{mem, ptr};
 
-use kvd_tree::{
-    Block, Buffer, Deque, Disposal, Format, Pair, Relocation, Tree, allocated_bytes, measure, request_lines,
-};
+use kvd_tree::{Block, Buffer, Deque, Disposal, Pair, Relocation, Tree, allocated_bytes, measure};
 
 use crate::account::{NODES_PER_DROP, Shard};
-use crate::{Kind, MemoryAccount};
+use crate::contents::{Head, PACKED_NAME_BYTES_MAX, needs_trees, write_address};
+use crate::keys::{PackedScore, SCORE_BYTES, score_of};
+use crate::{Contents, Kind, MemoryAccount};
 
-/// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
+/// The limits of the packed form: the number of members, and the total length of their names and values.
 const PACKED_MEMBERS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 4_000;
-const PACKED_NAME_BYTES_MAX: usize = 255;
 
-/// The most packed bytes that are prefetched. The CPU continues by itself when a command reads further.
-const PREFETCHED_BYTES_MAX: usize = 768;
+/// A header, and the bytes of [`Contents`]. They have the address of the header's trees, if there are any.
+#[derive(Clone)]
+pub(crate) struct Allocation(Buffer<Header>);
 
-/// The members of a [`Collection`](crate::Collection) or a [`Draft`](crate::Draft). A method for another kind of collection may
-/// panic.
-pub struct Contents(Buffer<Header>);
+/// The version that a draft edits.
+pub(crate) enum Version<'b> {
+    /// Unchanged contents without trees, and the account for their successor.
+    Borrowed(&'b Contents, &'b MemoryAccount),
+    Allocated(Allocation),
+}
 
-/// The fixed part of a version. The packed members follow it in the same allocation.
+/// The part of an allocation that owns other memory.
+#[derive(Default)]
 struct Header {
-    /// `None` only after a draft has moved the header's contents to a new allocation.
+    /// `None` in a reader's copy of inline contents, and after a draft has moved the header to a new allocation.
     account: Option<Shard>,
     /// `None` if the members are packed and no field expires.
     trees: Option<Box<Trees>>,
-    format: Format,
     /// The part of [`Contents::unshared_bytes`] that the account has counted.
     counted_bytes: u16,
-    kind: Kind,
-    is_packed: bool,
 }
 
 /// The trees of all kinds. Those that a kind does not use are empty. Numbers in keys are big-endian.
@@ -109,94 +110,66 @@ impl Drop for Header {
     }
 }
 
-/// Reading.
 impl Contents {
-    #[inline]
-    pub fn kind(&self) -> Kind {
-        self.0.header().kind
-    }
-
-    /// Returns whether the members are stored in one block. A collection that has outgrown this form does not return to it.
-    #[inline]
-    pub fn is_packed(&self) -> bool {
-        self.0.header().is_packed
-    }
-
-    /// Returns the size of this version's nodes, including those that it shares with other versions.
+    /// Returns the size of this version in an allocation of its own, including the nodes that it shares with other versions.
     pub fn node_bytes(&self) -> usize {
         self.unshared_bytes() + self.trees().sum_node_bytes()
     }
 
-    /// Returns the result of [`node_bytes`](Contents::node_bytes) for a finished version, without reading the trees.
-    #[inline]
-    pub(crate) fn counted_node_bytes(&self) -> usize {
-        usize::from(self.0.header().counted_bytes) + self.trees().node_bytes
-    }
-
-    /// Prefetches the version's header, without reading it.
-    #[inline]
-    pub fn prefetch_header(&self, request: impl Fn(*const u8)) {
-        request(self.0.address());
-    }
-
-    /// Prefetches the packed members, or the place of the trees' roots. This reads the header.
-    #[inline]
-    pub fn prefetch_top(&self, request: impl Fn(*const u8)) {
-        let packed = self.0.bytes();
-        request_lines(packed.as_ptr(), packed.len().min(PREFETCHED_BYTES_MAX), &request);
-        if let Some(trees) = self.0.header().trees.as_deref() {
-            request_lines(ptr::from_ref(trees).cast(), size_of::<Trees>(), &request);
-        }
-    }
-
     /// Returns the size of the allocations that no other version shares.
     #[inline]
-    fn unshared_bytes(&self) -> usize {
-        Buffer::<Header>::allocated_for(self.0.bytes().len())
-            + self.0.header().trees.as_ref().map_or(0, |_| allocated_bytes(size_of::<Trees>()))
-    }
-
-    #[inline]
-    pub(crate) fn trees(&self) -> &Trees {
-        self.0.header().trees.as_deref().unwrap_or(&NO_TREES)
-    }
-
-    /// Returns the packed members. A list's elements are values with empty names.
-    #[inline]
-    pub(crate) fn packed(&self) -> Block<'_> {
-        Block::new(self.0.header().format, self.0.bytes())
-    }
-
-    #[inline]
-    pub(crate) fn packed_len(&self) -> usize {
-        self.0.header().format.count()
-    }
-
-    #[inline]
-    pub(crate) fn packed_bytes(&self) -> usize {
-        self.0.header().format.pair_bytes(self.0.bytes().len())
-    }
-
-    /// Returns another reference to a finished version.
-    #[inline]
-    pub(crate) fn share(&self) -> Contents {
-        Contents(self.0.clone())
+    pub(crate) fn unshared_bytes(&self) -> usize {
+        let trees_bytes = if self.has_trees() { allocated_bytes(size_of::<Trees>()) } else { 0 };
+        Buffer::<Header>::allocated_for(size_of_val(self)) + trees_bytes
     }
 }
 
-/// Editing.
-impl Contents {
-    pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
-        let format = Format::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
-        let is_packed = !matches!(kind, Kind::Stream | Kind::PagedString);
-        let header =
-            Header { account: Some(account.shard().clone()), trees: None, format, counted_bytes: 0, kind, is_packed };
-        Contents(Buffer::new(header, &[]))
+impl Deref for Allocation {
+    type Target = Contents;
+
+    #[inline]
+    fn deref(&self) -> &Contents {
+        // SAFETY: `Allocation::new` has written the address of the trees. They leave the header only when `next_header` moves
+        // them to the allocation that replaces this one.
+        unsafe { Contents::from_bytes(self.0.bytes(), self.0.header().trees.as_deref()) }
+    }
+}
+
+impl Allocation {
+    /// Completes a buffer whose bytes are those of [`Contents`].
+    #[inline]
+    fn new(mut buffer: Buffer<Header>, mut header: Header) -> Allocation {
+        if needs_trees(buffer.bytes()) {
+            let address = ptr::from_ref::<Trees>(header.trees.get_or_insert_default()).addr();
+            buffer.change_bytes(|bytes| write_address(bytes, address));
+        }
+        buffer.change_header(|placeholder| *placeholder = header);
+        Allocation(buffer)
+    }
+
+    /// Returns a copy of contents without trees, which no account counts.
+    pub(crate) fn copy_of(contents: &Contents) -> Allocation {
+        assert!(!contents.has_trees(), "expected contents without trees");
+        let header = Header { account: None, trees: None, counted_bytes: contents.unshared_bytes() as u16 };
+        Allocation(Buffer::new(header, contents.bytes()))
+    }
+
+    /// Returns the result of [`Contents::node_bytes`] for a finished version, without reading the trees.
+    #[inline]
+    pub(crate) fn counted_node_bytes(&self) -> usize {
+        let header = self.0.header();
+        usize::from(header.counted_bytes) + header.trees.as_ref().map_or(0, |trees| trees.node_bytes)
+    }
+
+    /// Returns the address of the allocation, without reading it.
+    #[inline]
+    pub(crate) fn address(&self) -> *const u8 {
+        self.0.address()
     }
 
     /// Reports a draft's allocations to the account.
     #[inline]
-    pub(crate) fn count(&mut self) {
+    fn count(&mut self) {
         // Only a draft that has changed nothing shares its allocation, which has then been counted.
         if self.0.is_shared() {
             return;
@@ -216,44 +189,10 @@ impl Contents {
         });
     }
 
-    /// Returns the header for an allocation that will replace this one. It is a copy if other versions share this allocation.
-    #[inline]
-    fn next_header(&mut self) -> Header {
-        if self.0.is_shared() {
-            let old = self.0.header();
-            let mut trees = old.trees.clone();
-            if let Some(trees) = &mut trees {
-                trees.added_bytes = 0;
-            }
-            Header { account: old.account.as_ref().map(Shard::of_this_thread), trees, counted_bytes: 0, ..*old }
-        } else {
-            self.0.change_header(|old| Header { account: old.account.take(), trees: old.trees.take(), ..*old })
-        }
-    }
-
-    /// Edits the trees.
-    #[inline]
-    pub(crate) fn change_trees<R>(&mut self, change: impl FnOnce(&mut Trees) -> R) -> R {
-        self.make_private();
-        self.0.change_header(|header| {
-            let trees = header.trees.get_or_insert_default();
-            let (result, bytes) = measure(|| change(trees));
-            trees.uncounted_bytes += bytes;
-            trees.update_len(header.kind);
-            result
-        })
-    }
-
-    fn make_private(&mut self) {
-        if self.0.is_shared() {
-            self.0 = Buffer::new(self.next_header(), self.0.bytes());
-        }
-    }
-
     /// Returns an equal version in which some allocations have moved, or `None` if none should move.
-    pub(crate) fn relocated(&self, relocation: &mut Relocation<'_>) -> Option<Contents> {
+    pub(crate) fn relocated(&self, relocation: &mut Relocation<'_>) -> Option<Allocation> {
         let mut has_moved = relocation.should_move(self.0.header());
-        let mut copy = self.share();
+        let mut copy = Version::Allocated(self.clone());
         if let Some(trees) = self.0.header().trees.as_deref() {
             has_moved |= relocation.should_move(trees);
             copy.change_trees(|trees| {
@@ -268,8 +207,113 @@ impl Contents {
         }
 
         copy.make_private();
-        copy.count();
-        Some(copy)
+        Some(copy.finish())
+    }
+}
+
+/// Returns a buffer with a head and `size` further bytes, which `fill` writes. Its header is a placeholder.
+#[inline]
+fn buffer_with(head: Head, size: usize, fill: impl FnOnce(&mut [u8])) -> Buffer<Header> {
+    Buffer::filled(Header::default(), head.len() + size, |to| fill(head.write(to)))
+}
+
+fn first_header(account: &MemoryAccount) -> Header {
+    Header { account: Some(account.shard().clone()), trees: None, counted_bytes: 0 }
+}
+
+impl Deref for Version<'_> {
+    type Target = Contents;
+
+    #[inline]
+    fn deref(&self) -> &Contents {
+        match self {
+            Version::Borrowed(contents, _) => contents,
+            Version::Allocated(allocation) => allocation,
+        }
+    }
+}
+
+impl Version<'static> {
+    pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Version<'static> {
+        Version::Allocated(Allocation::new(buffer_with(Head::new(kind), 0, |_| {}), first_header(account)))
+    }
+
+    /// Continues a finished version. A reader's copy joins `account`.
+    pub(crate) fn taking(base: Allocation, account: &MemoryAccount) -> Version<'static> {
+        if base.0.header().account.is_some() {
+            return Version::Allocated(base);
+        }
+        Version::Allocated(Allocation(Buffer::new(first_header(account), base.bytes())))
+    }
+}
+
+impl Version<'_> {
+    /// Reports the draft's allocations to the account, and returns the finished version.
+    #[inline]
+    pub(crate) fn finish(self) -> Allocation {
+        let mut allocation = match self {
+            Version::Borrowed(contents, account) => Allocation(Buffer::new(first_header(account), contents.bytes())),
+            Version::Allocated(allocation) => allocation,
+        };
+        allocation.count();
+        allocation
+    }
+
+    /// Returns the header for an allocation that must then replace this one. It is a copy if other versions share this one.
+    #[inline]
+    fn next_header(&mut self) -> Header {
+        match self {
+            Version::Borrowed(_, account) => first_header(account),
+            Version::Allocated(Allocation(buffer)) if buffer.is_shared() => {
+                let old = buffer.header();
+                let mut trees = old.trees.clone();
+                if let Some(trees) = &mut trees {
+                    trees.added_bytes = 0;
+                }
+                Header { account: old.account.as_ref().map(Shard::of_this_thread), trees, counted_bytes: 0 }
+            }
+            Version::Allocated(Allocation(buffer)) => buffer.change_header(mem::take),
+        }
+    }
+
+    /// Replaces the contents, and keeps the trees and the account.
+    #[inline]
+    fn move_to(&mut self, buffer: Buffer<Header>) {
+        *self = Version::Allocated(Allocation::new(buffer, self.next_header()));
+    }
+
+    /// Returns the allocation, once no other version shares it.
+    #[inline]
+    fn make_private(&mut self) -> &mut Allocation {
+        if !matches!(self, Version::Allocated(allocation) if !allocation.0.is_shared()) {
+            self.move_to(Buffer::new(Header::default(), self.bytes()));
+        }
+
+        let Version::Allocated(allocation) = self else { unreachable!("the version has just been allocated") };
+        allocation
+    }
+
+    /// Edits the trees.
+    #[inline]
+    pub(crate) fn change_trees<R>(&mut self, change: impl FnOnce(&mut Trees) -> R) -> R {
+        if !self.has_trees() {
+            self.add_trees();
+        }
+
+        let kind = self.kind();
+        self.make_private().0.change_header(|header| {
+            let trees = header.trees.as_deref_mut().expect("the version has trees");
+            let (result, bytes) = measure(|| change(trees));
+            trees.uncounted_bytes += bytes;
+            trees.update_len(kind);
+            result
+        })
+    }
+
+    #[cold]
+    fn add_trees(&mut self) {
+        let block = self.block_bytes();
+        self.move_to(buffer_with(self.head().with_trees(), block.len(), |to| to.copy_from_slice(block)));
     }
 
     /// Edits the trees, and queues the subtrees that are too large to free at once.
@@ -277,49 +321,55 @@ impl Contents {
     pub(crate) fn cut_trees(&mut self, cut: impl FnOnce(&mut Trees, &mut Disposal)) {
         let mut disposal = Disposal::new(NODES_PER_DROP);
         self.change_trees(|trees| cut(trees, &mut disposal));
+
         let remaining = disposal.into_remaining();
         if !remaining.is_empty() {
-            self.count();
-            self.0.header().account.as_ref().expect("a version has an account").defer(remaining);
+            let allocation = self.make_private();
+            allocation.count();
+            allocation.0.header().account.as_ref().expect("an edited version has an account").defer(remaining);
         }
     }
 
     /// Replaces the packed members in `range` with at most one member. Returns `false` and changes nothing if the result would
     /// exceed the limits of the packed form.
     pub(crate) fn splice_packed(&mut self, range: Range<usize>, member: Option<(&[u8], &[u8])>) -> bool {
-        let block = self.packed();
-        let Some(splice) = block.splice(range, member) else { return false };
-        let format = splice.format;
-        let size = splice.size;
-        if format.count() > PACKED_MEMBERS_MAX || format.pair_bytes(size) > PACKED_BYTES_MAX {
+        let contents: &Contents = self;
+        let block = contents.packed();
+        let Some(splice) = block.splice(range.clone(), member) else { return false };
+
+        let count = splice.format.count();
+        let member_bytes = if contents.kind() == Kind::SortedSet {
+            let removed_bytes: usize = range.map(|index| block.pair(index).tail.len() + SCORE_BYTES).sum();
+            contents.packed_bytes() - removed_bytes + member.map_or(0, |(name, _)| name.len() + SCORE_BYTES)
+        } else {
+            splice.format.pair_bytes(splice.size)
+        };
+        if count > PACKED_MEMBERS_MAX || member_bytes > PACKED_BYTES_MAX {
             return false;
         }
 
-        let header = Header { account: None, trees: None, ..*self.0.header() };
-        let mut next = Buffer::filled(header, size, |to| splice.write(to));
-        next.change_header(|header| {
-            *header = self.next_header();
-            header.format = format;
-        });
-        self.0 = next;
+        let head = contents.head().with_members(count, member_bytes);
+        let buffer = buffer_with(head, splice.size, |to| splice.write(to));
+        self.move_to(buffer);
         true
     }
 
     /// Replaces the value of the packed member at `index`. Returns `false` and changes nothing if the lengths differ.
     #[inline]
     pub(crate) fn overwrite_packed(&mut self, index: usize, value: &[u8]) -> bool {
-        let range = self.packed().value_range(index);
+        let contents: &Contents = self;
+        let range = contents.packed().value_range(index);
         if range.len() != value.len() {
             return false;
         }
 
-        self.make_private();
-        self.0.change_bytes(|bytes| bytes[range].copy_from_slice(value));
+        let head_len = contents.head().len();
+        self.make_private().0.change_bytes(|bytes| bytes[head_len..][range].copy_from_slice(value));
         true
     }
 
-    /// Gives members to an empty collection. Each name must be the `tail` of its pair. The members are packed in the given order
-    /// if they fit, and otherwise `build` must put them into the trees.
+    /// Gives members to an empty collection. Each name must be the `tail` of its pair, and a score must have 8 bytes. The members
+    /// are packed in the given order if they fit, and otherwise `build` must put them into the trees.
     pub(crate) fn fill<'p>(
         &mut self,
         members: impl ExactSizeIterator<Item = Pair<'p>>,
@@ -330,33 +380,42 @@ impl Contents {
             return;
         }
 
-        let mut header = self.next_header();
-        if header.is_packed && members.len() <= PACKED_MEMBERS_MAX {
+        if self.is_packed() && members.len() <= PACKED_MEMBERS_MAX {
             let pairs: Vec<_> = members.collect();
-            let (format, size) = header.format.filled_with(&pairs);
-            let has_short_names = pairs.iter().all(|pair| pair.tail.len() <= PACKED_NAME_BYTES_MAX);
-            if has_short_names && format.pair_bytes(size) <= PACKED_BYTES_MAX {
-                header.format = format;
-                self.0 = Buffer::filled(header, size, |to| format.encode(&pairs, to));
-                return;
+            let member_bytes = pairs.iter().map(|pair| pair.tail.len() + pair.value.len()).sum();
+            if member_bytes <= PACKED_BYTES_MAX && pairs.iter().all(|pair| pair.tail.len() <= PACKED_NAME_BYTES_MAX) {
+                return self.fill_packed(pairs, member_bytes);
             }
         }
 
-        header.is_packed = false;
-        header.format = Format::default();
-        self.0 = Buffer::new(header, &[]);
+        self.drop_packed();
         self.change_trees(build);
+    }
+
+    fn fill_packed(&mut self, pairs: Vec<Pair<'_>>, member_bytes: usize) {
+        let scored = if self.kind() == Kind::SortedSet { &pairs[..] } else { &[] };
+        let scores: Vec<_> = scored.iter().map(|pair| PackedScore::new(score_of(pair.value))).collect();
+        let mut pairs = pairs;
+        for (pair, score) in pairs.iter_mut().zip(&scores) {
+            pair.value = score.as_bytes();
+        }
+
+        let (format, size) = self.format().filled_with(&pairs);
+        let head = self.head().with_members(pairs.len(), member_bytes);
+        self.move_to(buffer_with(head, size, |to| format.encode(&pairs, to)));
+    }
+
+    fn drop_packed(&mut self) {
+        self.move_to(buffer_with(self.head().unpacked().with_trees(), 0, |_| {}));
     }
 
     /// Leaves the packed form. `add` gets each member, and adds it to the trees.
     #[cold]
     pub(crate) fn unpack(&mut self, add: fn(&mut Trees, &[u8], &[u8])) {
-        let mut header = self.next_header();
-        header.is_packed = false;
-        header.format = Format::default();
-        let old = mem::replace(self, Contents(Buffer::new(header, &[])));
+        let bytes = self.block_bytes().to_vec();
+        let block = Block::new(self.format(), &bytes);
 
-        let block = old.packed();
+        self.drop_packed();
         self.change_trees(|trees| {
             for index in 0..block.count() {
                 let pair = block.pair(index);

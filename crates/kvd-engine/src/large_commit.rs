@@ -100,7 +100,10 @@ fn installation_bytes(store: &EngineState, keys: &[&Key<'_>], mutations: &[(usiz
                 (key_len, copied(value.len()))
             }
             Mutation::Put { value, .. } => (empty_record_bytes + copied(value.len()), copied(value.len())),
-            Mutation::Patch(patch) => (empty_record_bytes, copied(patch.edits.len())),
+            Mutation::Patch(patch) => {
+                let inline_bytes = patch.collection.inline_bytes().map_or(0, <[u8]>::len);
+                (empty_record_bytes + inline_bytes, copied(patch.edits.len()))
+            }
             Mutation::Delta(delta) => {
                 bytes += if has_whole_strings { copied(delta.value.len()) } else { 0 };
                 (empty_record_bytes, delta.edits.len())

@@ -64,9 +64,11 @@ pub struct Totals {
     pub collections: u64,
     /// The part of `value_bytes` that is in collections.
     pub member_bytes: u64,
-    /// The memory of the newest versions of collections, which hold `member_bytes`.
+    /// The memory of the newest versions of collections outside their records.
     pub node_bytes: u64,
-    /// The size of record headers, plus the bytes by which the allocator has rounded the records up.
+    /// The size of the collections that are stored in their records. With the nodes, they hold `member_bytes`.
+    pub inline_bytes: u64,
+    /// The size of record headers, plus `inline_bytes`, plus the bytes by which the allocator has rounded the records up.
     pub record_bytes: u64,
     /// The size of the hash indexes and the ordered indexes.
     pub index_bytes: u64,
@@ -108,6 +110,7 @@ impl Totals {
         self.collections += other.collections;
         self.member_bytes += other.member_bytes;
         self.node_bytes += other.node_bytes;
+        self.inline_bytes += other.inline_bytes;
         self.record_bytes += other.record_bytes;
         self
     }
@@ -155,6 +158,7 @@ pub(crate) struct DatabaseDelta {
     pub(crate) collections: i64,
     pub(crate) member_bytes: i64,
     pub(crate) node_bytes: i64,
+    pub(crate) inline_bytes: i64,
     /// The change in [`Totals::record_bytes`].
     pub(crate) record_bytes: i64,
 }

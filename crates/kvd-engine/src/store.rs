@@ -457,7 +457,8 @@ impl EngineState {
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         let totals = self.sequencer.enter().totals().0;
         // A snapshot adds a few bytes to each member, about as many as the member's node does.
-        let framing = totals.node_bytes.saturating_sub(totals.member_bytes).max(totals.member_bytes / 8);
+        let collection_bytes = totals.node_bytes + totals.inline_bytes;
+        let framing = collection_bytes.saturating_sub(totals.member_bytes).max(totals.member_bytes / 8);
         let newest = totals.key_bytes + totals.value_bytes + framing + totals.keys * ENTRY_BYTES;
         if !self.keeps_history() {
             return newest;

@@ -65,7 +65,7 @@ pub(crate) fn wait(answer: &mut Answer, timeout: Option<Duration>) {
 /// Calls `edit`, and records a keyspace notification if it changes the collection. The draft may already have the edits of
 /// earlier commands in a pipeline.
 #[inline]
-pub(crate) fn with_event<T>(draft: &mut Draft, event: &str, edit: impl FnOnce(&mut Draft) -> T) -> T {
+pub(crate) fn with_event<T>(draft: &mut Draft<'_>, event: &str, edit: impl FnOnce(&mut Draft<'_>) -> T) -> T {
     let recorded = draft.edits().len();
     let result = edit(draft);
     if draft.edits().len() > recorded {

@@ -184,7 +184,7 @@ fn write_result(output: &mut Output, format: ReplyFormat, now: Now, reply: Reply
         ReplyFormat::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(entry).as_bytes())),
         ReplyFormat::Memory { key_bytes } => of_key(output, entry, |output, entry| {
             let content_type = entry.content_type.as_ref().map_or(0, |content_type| content_type.as_str().len());
-            let value_bytes = entry.collection.as_ref().map_or(entry.value.len(), |members| members.node_bytes());
+            let value_bytes = entry.collection.as_ref().map_or(entry.value.len(), |members| members.stored_bytes());
             output.count(key_bytes + value_bytes + content_type + RECORD_OVERHEAD_BYTES as usize);
         }),
         ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.integer(0)),

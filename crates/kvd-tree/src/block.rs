@@ -22,9 +22,10 @@ pub struct Format {
 }
 
 impl Format {
-    /// Returns the shape of an empty block that accepts keys of up to `key_len_max` bytes.
-    pub fn empty(key_len_max: usize) -> Format {
-        Format { prefix_len: 0, count: 0, width: width_for(key_len_max) }
+    /// Returns the shape of a block without a common prefix, which accepts keys of up to `key_len_max` bytes.
+    #[inline]
+    pub fn unsorted(key_len_max: usize, count: u8) -> Format {
+        Format { prefix_len: 0, count, width: width_for(key_len_max) }
     }
 
     /// Returns the shape and the encoded size of sorted pairs, of which there must be 1 to 255.
@@ -324,7 +325,7 @@ impl Splice<'_> {
 
 /// Returns the first 8 bytes of a key, padded with zeros. Keys with different heads compare as their heads do.
 #[inline]
-pub(crate) fn head_of(key: &[u8]) -> u64 {
+pub fn head_of(key: &[u8]) -> u64 {
     if let Some(head) = key.first_chunk() {
         return u64::from_be_bytes(*head);
     }

@@ -49,8 +49,10 @@ impl Leaf {
         for pair in candidates {
             pair_bytes += pair.bytes() - prefix_len;
             key_len_max = key_len_max.max(pair.key_len() - prefix_len);
-            if !fits(count + 1, prefix_len + pair_bytes + (count + 1) * Format::empty(key_len_max).overhead_per_pair())
-            {
+            if !fits(
+                count + 1,
+                prefix_len + pair_bytes + (count + 1) * Format::unsorted(key_len_max, 0).overhead_per_pair(),
+            ) {
                 break;
             }
             count += 1;

@@ -40,7 +40,7 @@ mod tests;
 use std::ops::Range;
 use std::{iter, mem, slice};
 
-pub use block::{Block, Format, Pair, Splice};
+pub use block::{Block, Format, Pair, Splice, head_of};
 pub use buffer::Buffer;
 pub use cursor::{Cursor, Direction};
 pub use deque::Deque;

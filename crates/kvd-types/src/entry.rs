@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::{Collection, ContentType, Expiry, Kind, Revision};
+use crate::{Collection, CollectionRef, ContentType, Expiry, Kind, Revision};
 
 /// One version of a key: its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Entry {
     #[inline]
     pub fn join_pages(&mut self) {
         if let Some(pages) = &self.collection
-            && let Some(Cow::Owned(joined)) = ValueRef::Collection(pages).string()
+            && let Some(Cow::Owned(joined)) = ValueRef::from(pages).string()
         {
             self.value = joined.into();
             self.collection = None;
@@ -53,7 +53,7 @@ impl Entry {
 
     /// Borrows the string or the collection.
     pub fn value_ref(&self) -> ValueRef<'_> {
-        self.collection.as_ref().map_or(ValueRef::String(&self.value), ValueRef::Collection)
+        self.collection.as_ref().map_or(ValueRef::String(&self.value), ValueRef::from)
     }
 }
 
@@ -63,7 +63,14 @@ pub enum ValueRef<'v> {
     /// A plain string.
     String(&'v [u8]),
     /// A collection or a paged string.
-    Collection(&'v Collection),
+    Collection(CollectionRef<'v>),
+}
+
+impl<'v> From<&'v Collection> for ValueRef<'v> {
+    #[inline]
+    fn from(collection: &'v Collection) -> ValueRef<'v> {
+        ValueRef::Collection(collection.into())
+    }
 }
 
 impl<'v> ValueRef<'v> {

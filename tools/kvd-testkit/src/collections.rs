@@ -30,7 +30,7 @@ fn edit(call: &mut Call) -> Result<(), Error> {
 }
 
 /// Adds or replaces a member three times out of four, and otherwise removes one.
-fn edit_once(draft: &mut Draft, random: &mut SmallRng) {
+fn edit_once(draft: &mut Draft<'_>, random: &mut SmallRng) {
     let name = u128::from(random.random_range(0..2_000_u32)).to_be_bytes();
     let value = vec![random.random::<u8>(); random.random_range(1..24)];
     let rank = random.random_range(0..=draft.len());

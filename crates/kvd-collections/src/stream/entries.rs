@@ -65,7 +65,7 @@ pub fn header(stream: &Contents) -> Result<Header, Damaged> {
 
 /// Sets the header. Call it after adding or removing entries, because entries that are added later increase `entries_added`.
 /// Read the header before removing entries, and set it afterwards.
-pub fn set_header(draft: &mut Draft, Header { last_id, entries_added, max_deleted_id: deleted }: Header) {
+pub fn set_header(draft: &mut Draft<'_>, Header { last_id, entries_added, max_deleted_id: deleted }: Header) {
     let entries_removed = entries_added.saturating_sub(draft.len() as u64);
     let value = Numbers::new(&[last_id.ms, last_id.sequence, entries_removed, deleted.ms, deleted.sequence]);
     draft.put_in(Section::Metadata, &[HEADER], value.bytes());
@@ -108,7 +108,7 @@ pub fn entry(stream: &Contents, id: Id) -> Result<Option<Fields<'_>>, Damaged> {
 ///
 /// # Panics
 /// If a field has no value.
-pub fn put_entry(draft: &mut Draft, id: Id, strings: &[impl AsRef<[u8]>]) {
+pub fn put_entry(draft: &mut Draft<'_>, id: Id, strings: &[impl AsRef<[u8]>]) {
     assert!(strings.len().is_multiple_of(2), "every field of an entry has a value");
     let mut value = Vec::with_capacity(strings.iter().map(|string| string.as_ref().len() + 5).sum());
     for string in strings {
@@ -118,7 +118,7 @@ pub fn put_entry(draft: &mut Draft, id: Id, strings: &[impl AsRef<[u8]>]) {
 }
 
 /// Removes the entries with these IDs, and returns how many of them existed.
-pub fn remove_entries(draft: &mut Draft, ids: impl IntoIterator<Item = Id>) -> Result<usize, Damaged> {
+pub fn remove_entries(draft: &mut Draft<'_>, ids: impl IntoIterator<Item = Id>) -> Result<usize, Damaged> {
     let mut header = header(draft)?;
     let mut removed = 0;
     for id in ids {

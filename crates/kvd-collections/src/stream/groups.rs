@@ -102,14 +102,14 @@ pub fn group(stream: &Contents, group: &[u8]) -> Result<Option<Group>, Damaged> 
     stream.get_in(Section::Metadata, &name(GROUP, &[], group)).map(Reader).map(Group::decode).transpose()
 }
 
-pub fn put_group(draft: &mut Draft, group: &[u8], Group { last_delivered_id: id, entries_read }: Group) {
+pub fn put_group(draft: &mut Draft<'_>, group: &[u8], Group { last_delivered_id: id, entries_read }: Group) {
     let numbers = [id.ms, id.sequence, entries_read.unwrap_or(0)];
     let value = Numbers::new(&numbers[..2 + usize::from(entries_read.is_some())]);
     draft.put_in(Section::Metadata, &name(GROUP, &[], group), value.bytes());
 }
 
 /// Removes a group that has no consumers.
-pub fn remove_group(draft: &mut Draft, group: &[u8]) {
+pub fn remove_group(draft: &mut Draft<'_>, group: &[u8]) {
     draft.remove_in(Section::Metadata, &name(GROUP, &[], group));
 }
 
@@ -128,14 +128,19 @@ pub fn consumer(stream: &Contents, group: &[u8], consumer: &[u8]) -> Result<Opti
     stream.get_in(Section::Metadata, &name(CONSUMER, &[group], consumer)).map(Reader).map(Consumer::decode).transpose()
 }
 
-pub fn put_consumer(draft: &mut Draft, group: &[u8], consumer: &[u8], Consumer { seen_at_ms, active_at_ms }: Consumer) {
+pub fn put_consumer(
+    draft: &mut Draft<'_>,
+    group: &[u8],
+    consumer: &[u8],
+    Consumer { seen_at_ms, active_at_ms }: Consumer,
+) {
     let numbers = [seen_at_ms, active_at_ms.unwrap_or(0)];
     let value = Numbers::new(&numbers[..1 + usize::from(active_at_ms.is_some())]);
     draft.put_in(Section::Metadata, &name(CONSUMER, &[group], consumer), value.bytes());
 }
 
 /// Removes a consumer that has no pending entries.
-pub fn remove_consumer(draft: &mut Draft, group: &[u8], consumer: &[u8]) {
+pub fn remove_consumer(draft: &mut Draft<'_>, group: &[u8], consumer: &[u8]) {
     draft.remove_in(Section::Metadata, &name(CONSUMER, &[group], consumer));
 }
 
@@ -193,7 +198,7 @@ fn pending_by_name<'c>(stream: &'c Contents, name: &[u8], id: Id) -> Result<Opti
 }
 
 /// Adds or replaces a pending entry. If another consumer had the entry, that consumer loses it.
-pub fn put_pending(draft: &mut Draft, group: &[u8], new: Pending<'_>) -> Result<(), Damaged> {
+pub fn put_pending(draft: &mut Draft<'_>, group: &[u8], new: Pending<'_>) -> Result<(), Damaged> {
     let by_group = pending_name(group, None, new.id);
     let old_owner = pending_by_name(draft, &by_group, new.id)?.map(|old| old.consumer);
     if old_owner != Some(new.consumer) {
@@ -209,7 +214,7 @@ pub fn put_pending(draft: &mut Draft, group: &[u8], new: Pending<'_>) -> Result<
 }
 
 /// Removes a pending entry, and returns whether it existed.
-pub fn remove_pending(draft: &mut Draft, group: &[u8], id: Id) -> Result<bool, Damaged> {
+pub fn remove_pending(draft: &mut Draft<'_>, group: &[u8], id: Id) -> Result<bool, Damaged> {
     let by_group = pending_name(group, None, id);
     let Some(old) = pending_by_name(draft, &by_group, id)? else { return Ok(false) };
     let by_consumer = pending_name(group, Some(old.consumer), id);

@@ -5,7 +5,7 @@ use kvd_collections::{Draft, Kind, MemoryAccount, Section};
 
 use crate::build;
 
-fn edit(draft: &mut Draft) {
+fn edit(draft: &mut Draft<'_>) {
     match draft.kind() {
         Kind::Hash => {
             draft.put(b"field", b"a longer value");
@@ -52,7 +52,7 @@ fn edits_and_checksums_never_change() {
 
 #[test]
 fn cursors_never_change() {
-    let put = |draft: &mut Draft| {
+    let put = |draft: &mut Draft<'_>| {
         for number in 0..200 {
             draft.put(number.to_string().as_bytes(), b"");
         }

@@ -20,17 +20,18 @@ fn base_and_edits(kind: Kind, seed: u64, account: &MemoryAccount) -> (Collection
         }
     });
 
-    let mut draft = Draft::after(&base);
+    let mut draft = Draft::after(&base, account);
     for _ in 0..8 {
         model.edit(&mut draft, &mut rng, sizes);
     }
-    (base, draft.finish().1)
+    let edits = draft.finish().1;
+    (base, edits)
 }
 
 /// Replays each input. An accepted input must leave a collection that can be copied, and no input may leak memory.
 fn replay_each(mut base: Collection, inputs: &[Vec<u8>], account: &MemoryAccount) {
     for input in inputs {
-        let mut draft = Draft::after(&base);
+        let mut draft = Draft::after(&base, account);
         let bytes = base.node_bytes();
         if draft.replay(input).is_ok() {
             assert!(draft.node_bytes() < bytes + 8_000 + input.len() * 1_500);

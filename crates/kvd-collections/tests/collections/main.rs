@@ -9,7 +9,7 @@ mod random;
 
 use kvd_collections::{Collection, Draft, Kind, MemoryAccount};
 
-fn build(kind: Kind, account: &MemoryAccount, edit: impl FnOnce(&mut Draft)) -> Collection {
+fn build(kind: Kind, account: &MemoryAccount, edit: impl FnOnce(&mut Draft<'_>)) -> Collection {
     let mut draft = Draft::new(kind, account);
     edit(&mut draft);
     draft.finish().0

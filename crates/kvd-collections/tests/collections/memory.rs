@@ -44,7 +44,7 @@ fn dropping_a_large_collection_or_draft_frees_it_in_steps() {
 #[test]
 fn a_large_cut_is_freed_in_steps() {
     let account = MemoryAccount::default();
-    let mut draft = Draft::from(large_list(&account));
+    let mut draft = Draft::taking(large_list(&account), &account);
     let bytes = draft.node_bytes();
 
     draft.cut(3..4_997);
@@ -80,9 +80,10 @@ fn the_account_is_exact_when_threads_drop_versions_that_share_nodes() {
     let mut hash = build(Kind::Hash, &account, |_| {});
     let mut shares: [Vec<Collection>; 4] = Default::default();
     for number in 0..4_000_usize {
-        let mut draft = Draft::after(&hash);
+        let mut draft = Draft::after(&hash, &account);
         draft.put(&number.to_le_bytes(), &[0; 100]);
-        shares[number % 4].push(std::mem::replace(&mut hash, draft.finish().0));
+        let (next, _) = draft.finish();
+        shares[number % 4].push(std::mem::replace(&mut hash, next));
     }
 
     thread::scope(|scope| {
@@ -113,7 +114,7 @@ fn a_write_allocates_its_path_and_does_not_copy_a_large_neighbour() {
     });
 
     for number in 19_000..21_000_u32 {
-        let mut draft = Draft::after(&hash);
+        let mut draft = Draft::after(&hash, &account);
         draft.put(&number.to_le_bytes(), &[1; 21]);
         let _next = draft.finish();
         assert!(account.allocated_bytes() - (hash.node_bytes() as u64) < 8_000);
@@ -143,13 +144,14 @@ fn short_members_need_little_memory() {
             draft.put(&member(at), &member(at));
         }
     });
-    assert_eq!(small.node_bytes(), kvd_tree::allocated_bytes(40 + 8 * 31));
+    assert_eq!(small.node_bytes(), kvd_tree::allocated_bytes(42 + 8 * 31));
+    assert_eq!(small.stored_bytes(), 2 + 8 * 31);
 }
 
 #[test]
 fn the_packed_form_ends_at_its_limits() {
     let is_packed = |count: u8, name_len: usize, value_len: usize| {
-        let put = |draft: &mut Draft| {
+        let put = |draft: &mut Draft<'_>| {
             for at in 0..count {
                 draft.put(&vec![at; name_len], &vec![0; value_len]);
             }

@@ -74,7 +74,7 @@ impl Model {
         all
     }
 
-    pub(crate) fn edit(&mut self, draft: &mut Draft, rng: &mut Rng, sizes: Sizes) {
+    pub(crate) fn edit(&mut self, draft: &mut Draft<'_>, rng: &mut Rng, sizes: Sizes) {
         let name = sizes.name(rng);
         let value = sizes.value(rng);
 
@@ -145,7 +145,7 @@ impl Model {
         }
     }
 
-    fn edit_stream(&mut self, draft: &mut Draft, rng: &mut Rng, choice: u8, (name, value): (Vec<u8>, Vec<u8>)) {
+    fn edit_stream(&mut self, draft: &mut Draft<'_>, rng: &mut Rng, choice: u8, (name, value): (Vec<u8>, Vec<u8>)) {
         self.last_id += rng.u64(1..4);
         let id = if choice < 6 { rng.u64(..self.last_id) } else { self.last_id }.to_be_bytes();
 
@@ -219,9 +219,12 @@ impl Model {
     }
 
     fn check_members(&self, contents: &Contents, rng: &mut Rng) {
-        assert!(
-            self.pairs.iter().all(|(name, value)| contents.get(name) == Some(value)) && contents.get(b"?").is_none()
-        );
+        let expand = |value: &[u8]| match contents.kind() {
+            Kind::SortedSet => Contents::decode_score(value).to_le_bytes().to_vec(),
+            _ => value.to_vec(),
+        };
+        assert!(self.pairs.iter().all(|(name, value)| contents.get(name).map(expand).as_ref() == Some(value)));
+        assert!(contents.get(b"?").is_none());
 
         let mut scanned = Vec::new();
         let mut cursor = Some(0);
@@ -235,7 +238,7 @@ impl Model {
             assert!(scanned.iter().map(|(name, _)| name).eq(&self.insertion_order));
         }
         scanned.sort();
-        assert!(scanned == borrowed(&self.pairs));
+        assert!(scanned.into_iter().map(|(name, value)| (name, expand(value))).eq(self.pairs.clone()));
     }
 
     fn check_expiries(&self, contents: &Contents, rng: &mut Rng) {

@@ -1,7 +1,7 @@
 //! Compares every kind with the model under seeded random edits, on both sides of the packed form.
 
 use fastrand::Rng;
-use kvd_collections::{Draft, Kind, MemoryAccount};
+use kvd_collections::{CollectionRef, Draft, Kind, MemoryAccount};
 
 use crate::model::{Model, Sizes};
 use crate::{build, copy_of, drained};
@@ -25,7 +25,7 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
 
     for round in 0..200 {
         if round % 40 == 7 {
-            let mut abandoned = Draft::after(&current);
+            let mut abandoned = Draft::after(&current, &account);
             let mut model = model.clone();
             for _ in 0..50 {
                 model.edit(&mut abandoned, &mut rng, sizes);
@@ -33,7 +33,14 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
             model.check(&abandoned, &mut rng);
         }
 
-        let mut draft = if rng.bool() { Draft::after(&current) } else { Draft::from(current) };
+        // A small base can also be the copy in a record, or a reader's copy of that.
+        let record = current.inline_bytes().map(<[u8]>::to_vec);
+        let mut draft = match (rng.u8(..4), record.as_deref().map(CollectionRef::inline)) {
+            (0, Some(inline)) => Draft::after(inline, &account),
+            (1, Some(inline)) => Draft::taking(inline.to_collection(), &account),
+            (0 | 2, _) => Draft::after(&current, &account),
+            _ => Draft::taking(current, &account),
+        };
         let edit_count = [0, 1, 3, sizes.names / 30][rng.usize(..4)];
         for _ in 0..edit_count {
             model.edit(&mut draft, &mut rng, sizes);
@@ -41,7 +48,7 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
         let edits;
         (current, edits) = draft.finish();
 
-        let mut replayed = Draft::from(follower);
+        let mut replayed = Draft::taking(follower, &follower_account);
         replayed.replay(&edits).unwrap();
         follower = replayed.finish().0;
         assert_eq!(drained(&follower_account), follower.node_bytes());
@@ -124,7 +131,7 @@ fn a_scan_finds_every_lasting_member_while_others_change_and_the_store_is_replac
             break;
         }
 
-        let mut draft = Draft::from(copy_of(&set, 1_000, &account));
+        let mut draft = Draft::taking(copy_of(&set, 1_000, &account), &account);
         for _ in 0..200 {
             draft.remove(&name(rng.u32(1_000..4_000)));
             draft.put(&name(rng.u32(1_000..4_000)), b"");

@@ -86,8 +86,8 @@ impl<'g> Current<'g> {
     /// Returns whether the key holds a stream, whose readers must be woken when it is deleted or replaced.
     #[inline]
     pub(crate) fn is_stream(&self) -> bool {
-        let collection = self.newest.and_then(|version| version.record.collection());
-        collection.is_some_and(|collection| collection.kind() == Kind::Stream)
+        let tail = self.newest.and_then(|version| version.record.collection_tail());
+        tail.is_some_and(|tail| tail.collection().kind() == Kind::Stream)
     }
 
     /// Returns whether the key has expired, but has not been removed yet.

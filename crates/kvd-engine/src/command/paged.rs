@@ -91,10 +91,10 @@ impl<'w> PartialWrite<'w> {
         request_thread::check_copy(split_bytes + self.offset.saturating_sub(self.len) + self.bytes.len())?;
 
         let before = match self.string {
-            ValueRef::Collection(pages) => pages.clone(),
+            ValueRef::Collection(pages) => pages.to_collection(),
             ValueRef::String(plain) => split(store, plain),
         };
-        let mut draft = Draft::after(&before);
+        let mut draft = Draft::after(&before, &store.account);
         draft.write(self.offset, self.bytes);
         let (after, edits) = draft.finish();
         Ok(Edited { before, after, edits })

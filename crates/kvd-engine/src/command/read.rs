@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
 use kvd_types::{
-    Collection, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef, scratch,
+    CollectionRef, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef, scratch,
 };
 
 use crate::SHARED_BYTES;
@@ -51,7 +51,7 @@ impl<'g> Found<'g> {
 
     /// Returns the collection, if the key has one. Its [`value`](Found::value) is then empty.
     #[inline]
-    pub fn collection(&self) -> Option<&'g Collection> {
+    pub fn collection(&self) -> Option<CollectionRef<'g>> {
         self.0.record.collection()
     }
 

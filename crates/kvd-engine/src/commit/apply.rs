@@ -272,8 +272,10 @@ pub(crate) fn patched(
 ) -> Result<Collection, Damaged> {
     let mut draft = match before {
         None => Draft::new(kind, &store.account),
-        Some(ValueRef::Collection(collection)) if collection.kind() == kind => Draft::after(collection),
-        Some(ValueRef::String(plain)) if kind == Kind::PagedString => Draft::after(&paged::split(store, plain)),
+        Some(ValueRef::Collection(collection)) if collection.kind() == kind => Draft::after(collection, &store.account),
+        Some(ValueRef::String(plain)) if kind == Kind::PagedString => {
+            Draft::taking(paged::split(store, plain), &store.account)
+        }
         Some(_) => return Err(Damaged("a patch changes a value of another type")),
     };
     draft.replay(edits)?;

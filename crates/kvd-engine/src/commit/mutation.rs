@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_tree::allocated_bytes;
 use kvd_types::{
-    CONTENT_TYPE_BYTES_MAX, Collection, ContentType, Effect, Entry, Expiry, Key, Kind, Limits, Modify, Now, Operation,
-    OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
+    CONTENT_TYPE_BYTES_MAX, Collection, CollectionRef, ContentType, Effect, Entry, Expiry, Key, Kind, Limits, Modify,
+    Now, Operation, OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
 };
 
 use crate::blocked::Wakeup;
@@ -123,7 +123,7 @@ impl<'c> Mutation<'c> {
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
             Mutation::Patch(Patch { collection, expiry, .. }) => {
-                Change::Put(OwnedRecord::of_collection(key, collection.clone(), None, *expiry, time_ms))
+                Change::Put(OwnedRecord::of_collection(key, collection, None, *expiry, time_ms))
             }
             Mutation::Put { value, content_type, expiry } => {
                 Change::Put(OwnedRecord::new(key, value, content_type.as_deref(), *expiry, time_ms))
@@ -380,7 +380,7 @@ impl DatabaseDelta {
             self.count(record, -1);
             if let Some(tail) = record.collection_tail() {
                 tail.note_successor(if let Change::Put(new_record) = change {
-                    new_record.record().collection()
+                    new_record.record().collection_tail()
                 } else {
                     None
                 });
@@ -419,9 +419,13 @@ impl DatabaseDelta {
 
     /// This function is not inlined, so that it adds no instructions to the write of a string.
     #[inline(never)]
-    fn count_collection(&mut self, collection: &Collection, sign: i64) {
-        self.collections += sign * i64::from(collection.kind() != Kind::PagedString);
-        self.member_bytes += sign * collection.member_bytes() as i64;
-        self.node_bytes += sign * collection.node_bytes() as i64;
+    fn count_collection(&mut self, collection: CollectionRef<'_>, sign: i64) {
+        let contents = collection.contents();
+        self.collections += sign * i64::from(contents.kind() != Kind::PagedString);
+        self.member_bytes += sign * contents.member_bytes() as i64;
+        match collection {
+            CollectionRef::Allocated(collection) => self.node_bytes += sign * collection.node_bytes() as i64,
+            CollectionRef::Inline(_) => self.inline_bytes += sign * size_of_val(contents) as i64,
+        }
     }
 }

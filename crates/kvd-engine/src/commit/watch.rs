@@ -144,7 +144,7 @@ impl Engine {
 
         let (value, content_type) = match self.result_of(partial, revision)? {
             WholeString::Plain(value, content_type) => (value, content_type),
-            WholeString::Paged(pages) => (ValueRef::Collection(&pages).string()?.into_owned().into(), None),
+            WholeString::Paged(pages) => (ValueRef::from(&pages).string()?.into_owned().into(), None),
         };
         Some(Effect::Put { key: key.clone().into_owned(), value, content_type, expires_at_ms: *expires_at_ms })
     }

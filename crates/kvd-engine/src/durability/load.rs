@@ -306,7 +306,7 @@ fn sweep_time(change: &Change) -> Option<Expiry> {
     let expiry = owned.record().expiry();
     let collection = owned.record().collection();
     // All loaded expiries are system times, so their order does not depend on the current time.
-    collection.map_or(expiry, |collection| index::sweep_time(expiry, collection, Now::default()))
+    collection.map_or(expiry, |collection| index::sweep_time(expiry, &collection, Now::default()))
 }
 
 /// Applies an effect unless the key already has this revision or a newer one. Returns whether the number of keys in the

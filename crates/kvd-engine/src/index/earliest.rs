@@ -2,7 +2,6 @@
 
 use kvd_types::{Expiry, Now};
 
-use super::collection_tail::first_field_expiry;
 use super::record::Record;
 use crate::sync::{AtomicU64, Ordering};
 
@@ -28,7 +27,7 @@ impl Earliest {
 
     /// Lowers the bound to include the expiry of a record's key and of its fields.
     pub(super) fn include(&self, record: Record<'_>) {
-        let first_field = record.collection().and_then(first_field_expiry);
+        let first_field = record.first_field_expiry();
         for expiry in record.expiry().into_iter().chain(first_field) {
             self.lower(expiry);
         }

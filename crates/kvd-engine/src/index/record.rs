@@ -9,8 +9,10 @@
 //!
 //! With a key and value of up to 255 bytes each, the overhead is 10 bytes, or 16 with an expiry. A value of
 //! [`SHARED_BYTES`] or more is not copied: the record ends with an aligned `Bytes` that shares it with the writer and
-//! readers. The result of a delta is shared from [`SHAREABLE_BYTES_MIN`] on. A collection's record has an empty value, and ends
-//! with an aligned [`CollectionTail`] instead.
+//! readers. The result of a delta is shared from [`SHAREABLE_BYTES_MIN`] on.
+//!
+//! A small collection is stored *inline*, in the place of the value. The record of any other collection has an empty value, and
+//! ends with an aligned [`CollectionTail`] instead.
 
 mod owned;
 
@@ -20,10 +22,10 @@ use std::ptr::NonNull;
 
 use bytes::Bytes;
 use kvd_tree::allocated_bytes;
-use kvd_types::{Collection, ContentType, Entry, Expiry, Now, Revision, ValueRef};
+use kvd_types::{CollectionRef, ContentType, Entry, Expiry, Now, Revision, ValueRef};
 
 pub(crate) use self::owned::OwnedRecord;
-use super::collection_tail::CollectionTail;
+use super::collection_tail::{CollectionTail, first_field_expiry};
 use crate::memory::reclaim::{Garbage, Trash};
 use crate::sync::{AtomicU64, Ordering};
 
@@ -46,7 +48,9 @@ const LONG_KEY: u64 = 1 << 3;
 /// The position of two flag bits that hold the log2 of the size of the value length field.
 const VALUE_WIDTH_SHIFT: u32 = 4;
 const TWO_BYTE_VALUE_LEN: u64 = 1 << VALUE_WIDTH_SHIFT;
-/// A record holds a collection if `SHARED` is the only one of these flags. A shared string needs a wider length field.
+/// Without `SHARED`, the upper bit of the width marks an inline collection. A string with such a wide length field is shared.
+const INLINE_COLLECTION: u64 = 2 << VALUE_WIDTH_SHIFT;
+/// A record has a [`CollectionTail`] if `SHARED` is the only one of these flags. A shared string needs a wider length field.
 const COLLECTION_MASK: u64 = SHARED | 0b11 << VALUE_WIDTH_SHIFT;
 const TIMED: u64 = 1 << 6;
 /// Set if the expiry uses the monotonic clock instead of the system clock.
@@ -155,7 +159,8 @@ impl<'g> Record<'g> {
     /// Like `parts_by_flags`, for the functions that a write calls many times.
     #[inline(always)]
     fn parts_inline(self, flags: u64) -> Parts {
-        if flags & FLAGS & !(EXPIRES | ELAPSED | SHARED | TWO_BYTE_VALUE_LEN) != 0 {
+        if flags & (TYPED | TIMED | LONG_KEY) != 0 || flags & (SHARED | INLINE_COLLECTION) == SHARED | INLINE_COLLECTION
+        {
             return self.parts_long(flags);
         }
 
@@ -205,7 +210,7 @@ impl<'g> Record<'g> {
         self.sizes().2
     }
 
-    /// Returns the sizes of the key, the value and the whole record.
+    /// Returns the sizes of the key, the string and the whole record.
     #[inline(always)]
     pub(crate) fn sizes(self) -> (u64, u64, u64) {
         if self.flags() & FLAGS != 0 {
@@ -227,7 +232,8 @@ impl<'g> Record<'g> {
             let counter_bytes = if (1..SHARED_BYTES).contains(&parts.value_len) { COUNTER_BYTES } else { 0 };
             allocated_bytes(parts.value + size_of::<Bytes>()) + allocated_bytes(parts.value_len) + counter_bytes
         };
-        (parts.key_len as u64, parts.value_len as u64, record_bytes as u64)
+        let value_len = if has_inline_collection(flags) { 0 } else { parts.value_len };
+        (parts.key_len as u64, value_len as u64, record_bytes as u64)
     }
 
     pub(crate) fn has_expiry(self) -> bool {
@@ -254,6 +260,7 @@ impl<'g> Record<'g> {
         stored == key
     }
 
+    /// Returns the string, which is empty if the record has a collection.
     #[inline]
     pub(crate) fn value(self) -> &'g [u8] {
         if self.flags() & FLAGS != 0 {
@@ -267,6 +274,7 @@ impl<'g> Record<'g> {
     fn value_by_flags(self) -> &'g [u8] {
         let parts = self.parts();
         match self.shared(&parts) {
+            None if has_inline_collection(self.flags()) => &[],
             None => self.bytes_at(parts.value, parts.value_len),
             Some(bytes) => bytes,
         }
@@ -278,7 +286,7 @@ impl<'g> Record<'g> {
     }
 
     fn shared(self, parts: &Parts) -> Option<&'g Bytes> {
-        if self.flags() & SHARED == 0 || self.is_collection() {
+        if self.flags() & SHARED == 0 || self.has_collection_tail() {
             return None;
         }
         // SAFETY: if the flag is set, `OwnedRecord::new` wrote an aligned `Bytes` at this offset. It lives as long as the
@@ -287,7 +295,7 @@ impl<'g> Record<'g> {
     }
 
     #[inline]
-    fn is_collection(self) -> bool {
+    fn has_collection_tail(self) -> bool {
         self.flags() & COLLECTION_MASK == SHARED
     }
 
@@ -304,8 +312,25 @@ impl<'g> Record<'g> {
     }
 
     #[inline]
-    pub(crate) fn collection(self) -> Option<&'g Collection> {
-        self.collection_tail().map(CollectionTail::collection)
+    pub(crate) fn collection(self) -> Option<CollectionRef<'g>> {
+        let flags = self.flags();
+        if has_inline_collection(flags) {
+            let parts = self.parts_inline(flags);
+            return Some(CollectionRef::inline(self.bytes_at(parts.value, parts.value_len)));
+        }
+        self.collection_tail().map(|tail| tail.collection().into())
+    }
+
+    /// Returns when the first field of a hash expires. An inline hash has no such fields.
+    #[inline]
+    pub(crate) fn first_field_expiry(self) -> Option<Expiry> {
+        first_field_expiry(self.collection_tail()?.collection())
+    }
+
+    /// Returns the memory of a collection outside the record.
+    #[inline]
+    pub(crate) fn node_bytes(self) -> usize {
+        self.collection_tail().map_or(0, |tail| tail.collection().node_bytes())
     }
 
     #[inline]
@@ -319,7 +344,7 @@ impl<'g> Record<'g> {
     }
 
     pub(crate) fn value_len(self) -> usize {
-        self.parts().value_len
+        if has_inline_collection(self.flags()) { 0 } else { self.parts().value_len }
     }
 
     #[inline]
@@ -388,7 +413,7 @@ impl<'g> Record<'g> {
     pub(crate) fn entry_with(self, revision: Revision, value: Bytes) -> Entry {
         let content_type = self.content_type();
         let expiry = self.expiry();
-        Entry { value, content_type, expiry, revision, collection: self.collection().map(share_collection) }
+        Entry { value, content_type, expiry, revision, collection: self.collection().map(CollectionRef::to_collection) }
     }
 
     /// Retires the record. The caller must have unlinked it.
@@ -411,10 +436,9 @@ impl<'g> Record<'g> {
     }
 }
 
-/// Takes a reference to a collection. It is not inlined, so that reading a string has no locked instruction.
-#[inline(never)]
-fn share_collection(collection: &Collection) -> Collection {
-    collection.clone()
+#[inline]
+fn has_inline_collection(flags: u64) -> bool {
+    flags & (SHARED | INLINE_COLLECTION) == INLINE_COLLECTION
 }
 
 /// Returns the size of the key length field.
@@ -426,7 +450,8 @@ fn key_width(flags: u64) -> usize {
 /// Returns the size of the value length field.
 #[inline]
 fn value_width(flags: u64) -> usize {
-    1 << (flags >> VALUE_WIDTH_SHIFT & 0b11)
+    let log2_mask = if flags & SHARED == 0 { 0b01 } else { 0b11 };
+    1 << (flags >> VALUE_WIDTH_SHIFT & log2_mask)
 }
 
 /// Returns the size of the reference at the end of a record whose value is not inline.
@@ -455,7 +480,7 @@ unsafe fn free(pointer: *mut ()) -> Option<u64> {
         // SAFETY: `OwnedRecord::with_tail` wrote the reference that the flags describe, and it is dropped only here.
         unsafe {
             let reference = record.0.add(parts.value);
-            if record.is_collection() {
+            if record.has_collection_tail() {
                 reference.cast::<CollectionTail>().drop_in_place();
             } else {
                 reference.cast::<Bytes>().drop_in_place();

@@ -4,7 +4,6 @@ use std::sync::PoisonError;
 
 use kvd_types::Now;
 
-use super::collection_tail::first_field_expiry;
 use super::earliest::Earliest;
 use super::record::Record;
 use super::rehash::ALL_MOVED;
@@ -131,7 +130,7 @@ impl Index {
 
         let mut lag_ms = 0;
         let segment = self.recompute_expiry_bound(from, guard, |record| {
-            if record.collection().and_then(first_field_expiry).is_some_and(|expiry| now.is_past(expiry)) {
+            if record.first_field_expiry().is_some_and(|expiry| now.is_past(expiry)) {
                 expired.hashes.push(record.key().to_vec());
             }
             if let Some(expiry) = record.expiry().filter(|expiry| now.is_past(*expiry)) {

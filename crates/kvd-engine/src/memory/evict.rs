@@ -209,8 +209,7 @@ pub(crate) fn has_expiring_bytes(store: &EngineState, worker: &mut Worker, bytes
 
 /// Returns the memory that evicting a key frees.
 fn freed_bytes(version: Version<'_>) -> u64 {
-    let node_bytes = version.record.collection().map_or(0, |collection| collection.node_bytes());
-    version.record.bytes() + node_bytes as u64 + SLOT_BYTES
+    version.record.bytes() + version.record.node_bytes() as u64 + SLOT_BYTES
 }
 
 /// Evicts a few keys, and continues until they add up to `bytes`. Returns `false` if eviction is disabled or no key was found.

@@ -68,10 +68,7 @@ impl ExpiryGrowth {
         let Change::Put(new_record) = mutation.change(record.key(), time_ms) else { return };
         let freed_bytes = if store.keeps_history() { 0 } else { record.bytes() };
         self.record_bytes += new_record.record().bytes().cast_signed() - freed_bytes.cast_signed();
-
-        if let Mutation::Patch(patch) = mutation {
-            self.node_bytes += patch.collection.node_bytes() as i64 - patch.base_bytes as i64;
-        }
+        self.node_bytes += new_record.record().node_bytes() as i64 - record.node_bytes() as i64;
     }
 
     /// Checks that a full store, which uses `used` bytes, may grow by this much.

@@ -76,7 +76,7 @@ pub(crate) fn check_loading(store: &EngineState, worker: &mut Worker) -> Result<
 /// because older versions did not count it, and their full stores must open.
 fn rounding_bytes_max(store: &EngineState, memory: &Memory) -> u64 {
     let totals = store.sequencer.enter().totals().0;
-    let in_records = totals.record_bytes.saturating_sub(totals.keys * RECORD_HEADER_BYTES_MIN);
+    let in_records = totals.record_bytes.saturating_sub(totals.inline_bytes + totals.keys * RECORD_HEADER_BYTES_MIN);
     in_records + totals.node_bytes / 5 + memory.held / 4
 }
 

@@ -439,9 +439,9 @@ fn take_pending(
 }
 
 /// Undoes [`take_pending`]. `unchanged` is `None` if the operation has edited the collection and then failed.
-fn restore_pending(keys: &mut impl Overlay, key: &Key<'_>, unchanged: Option<Collection>) {
+fn restore_pending(keys: &mut impl Overlay, store: &EngineState, key: &Key<'_>, unchanged: Option<Collection>) {
     let pending = disposable_collection(keys, key).expect("the collection was taken from this write");
-    pending.collection = unchanged.unwrap_or_else(|| pending.replay(&pending.collection));
+    pending.collection = unchanged.unwrap_or_else(|| pending.replay(&pending.collection, &store.account));
 }
 
 fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation<'_>) -> Result<Reply, Error> {
@@ -475,7 +475,7 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
         result = result.and_then(|answer| store.in_use.check_collections_allowed().map(|()| answer));
     }
     if is_taken && (result.is_err() || outcomes.is_empty()) {
-        restore_pending(keys, &operation.keys[0].key, unchanged);
+        restore_pending(keys, store, &operation.keys[0].key, unchanged);
     }
     let answer = result?;
 

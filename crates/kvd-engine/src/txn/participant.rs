@@ -152,7 +152,7 @@ fn change(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> R
 fn mutation<'e>(store: &EngineState, effect: &'e Effect<'_>, alive: Option<Version<'_>>) -> Option<Mutation<'e>> {
     let Effect::Patch { expires_at_ms, .. } = effect else { return apply::mutation(store, effect, alive) };
     // The caller's lock does not keep out the expiry of fields, so the base can be newer than the version that was read.
-    let collection = alive?.record.collection()?.clone();
+    let collection = alive?.record.collection()?.to_collection();
     let expiry = expires_at_ms.map(Expiry::Wall);
     Some(Mutation::Patch(Patch { adds_data: false, ..Patch::new(alive, collection, Cow::Borrowed(&[]), expiry) }))
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_types::collections::{Draft, Edit};
+use kvd_types::collections::{Draft, Edit, MemoryAccount};
 use kvd_types::{
     Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Kind, Modify, Now, Reason,
     Revision, Rule, Set, Ttl, ValueRef,
@@ -153,8 +153,7 @@ impl Write {
                 Command::Modify(Modify { key, rule, condition: Condition::Always })
             }
             Write::Collection { pending, end } if pending.collection.kind() == Kind::PagedString => {
-                let value =
-                    ValueRef::Collection(&pending.collection).string_range(0..pending.collection.len()).into_owned();
+                let value = ValueRef::from(&pending.collection).string_range(0..pending.collection.len()).into_owned();
                 Command::Set(Set { ttl: ttl(end), ..Set::new(key, value) })
             }
             Write::Collection { .. } => return Err(Error::Invalid(CROSS_PARTITION.into())),
@@ -224,9 +223,9 @@ impl PendingCollection {
     }
 
     /// Builds the collection again from `origin`, which is the version before all edits.
-    pub(crate) fn replay(&self, origin: &Collection) -> Collection {
+    pub(crate) fn replay(&self, origin: &Collection, account: &MemoryAccount) -> Collection {
         let edits = self.joined_edits(PendingExpiry::Requested(Ttl::Keep));
-        let mut draft = Draft::after(origin);
+        let mut draft = Draft::after(origin, account);
         draft.replay(&edits).expect("the edits were recorded on this version");
         draft.finish().0
     }

@@ -3,6 +3,7 @@
 mod counts;
 mod deltas;
 mod in_place;
+mod inline;
 mod memory;
 mod paged;
 mod relocation;

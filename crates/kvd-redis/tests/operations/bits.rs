@@ -71,7 +71,7 @@ fn plain_and_paged_strings_match_the_model() {
         let mut draft = Draft::new(Kind::PagedString, &MemoryAccount::default());
         draft.write(0, &bytes);
 
-        for string in [ValueRef::String(&bytes), ValueRef::Collection(&draft.finish().0)] {
+        for string in [ValueRef::String(&bytes), ValueRef::from(&draft.finish().0)] {
             check_ranges(&mut rng, string, &bytes);
             check_field(&mut rng, string, &bytes);
 

@@ -49,7 +49,7 @@ fn an_endless_sample_stops_at_the_limit_of_the_answer() {
     let request = words("SRANDMEMBER s -9223372036854775807");
     let operation = operation(&request).unwrap();
     let environment = Environment { now_ms: 0, seed: 0, budget: usize::MAX, account: &account };
-    let mut operands = Operands::new(&operation.keys, |_| Some(ValueRef::Collection(&set)), environment);
+    let mut operands = Operands::new(&operation.keys, |_| Some(ValueRef::from(&set)), environment);
     let mut answer = Answer::with_limit(1_000);
     let limits = &Limits::DEFAULT;
 

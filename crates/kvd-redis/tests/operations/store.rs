@@ -169,7 +169,7 @@ impl Store {
             }
             Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("only operations on strings do this"),
             Outcome::Edited { collection, edits } => {
-                (Draft::after(&old_replica.expect("an edited key existed")), collection, edits)
+                (Draft::taking(old_replica.expect("an edited key existed"), &self.account), collection, edits)
             }
             Outcome::Created { collection, edits } => (Draft::new(collection.kind(), &self.account), collection, edits),
         };

@@ -171,7 +171,7 @@ fn longest_part(member: &Member) -> usize {
 
 /// Adds or replaces a member, and records the result in `changed`.
 fn put(
-    draft: &mut Draft,
+    draft: &mut Draft<'_>,
     member: Member,
     is_front: bool,
     now_ms: u64,
@@ -221,7 +221,7 @@ fn remove(call: &mut Call) -> Result<(), Error> {
     call.keys.charge(if kind == Kind::List { contents.len() } else { 0 })?;
     let draft = call.keys.edit(0, kind)?;
 
-    let is_live = |draft: &Draft, name: &[u8]| !draft.field_has_expired(name, now_ms);
+    let is_live = |draft: &Draft<'_>, name: &[u8]| !draft.field_has_expired(name, now_ms);
     let (count, event) = match kind {
         Kind::Hash => (call.arguments.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
         Kind::Set => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "srem"),
@@ -240,7 +240,7 @@ fn remove(call: &mut Call) -> Result<(), Error> {
 }
 
 /// Removes every element that equals one of `values`, and returns their number.
-fn remove_elements(draft: &mut Draft, values: &[Cow<'_, [u8]>]) -> usize {
+fn remove_elements(draft: &mut Draft<'_>, values: &[Cow<'_, [u8]>]) -> usize {
     let values: HashSet<&[u8]> = values.iter().map(|value| &**value).collect();
     let elements = draft.elements(0..draft.len(), Direction::Forward).enumerate();
     let ranks: Vec<usize> = elements.filter(|(_, value)| values.contains(value)).map(|(rank, _)| rank).collect();

@@ -41,7 +41,7 @@ pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Optio
     }
 
     let member_bytes = match operands.finish().next() {
-        Some((_, Outcome::Created { collection, .. })) => collection.node_bytes(),
+        Some((_, Outcome::Created { collection, .. })) => collection.stored_bytes(),
         _ => 0,
     };
     let state_bytes = line.state.len() * STREAM_RECORD_BYTES;
@@ -78,7 +78,7 @@ fn restore(call: &mut Call) -> Result<(), Error> {
     Ok(())
 }
 
-fn put_state(draft: &mut Draft, record: StreamState) -> Result<(), Damaged> {
+fn put_state(draft: &mut Draft<'_>, record: StreamState) -> Result<(), Damaged> {
     match record {
         StreamState::Header(header) => stream::set_header(draft, header),
         StreamState::Group { group: name, .. } | StreamState::Consumer { consumer: name, .. }

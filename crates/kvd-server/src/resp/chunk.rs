@@ -14,7 +14,7 @@ use kvd_resp::error::WRONG_TYPE;
 use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_store::Store;
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_types::{Collection, Command, Deferral, Error, Key, Kind};
+use kvd_types::{CollectionRef, Command, Deferral, Error, Key, Kind};
 
 use super::execute::{self, ReplyKind, Runnable, as_one, write_reply};
 use super::session::Session;
@@ -217,8 +217,12 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
 
 /// Answers a GET with a paged string, or with the error for any other collection.
 #[cold]
-fn write_collection(output: &mut Output, collection: &Collection) {
-    if collection.kind() == Kind::PagedString { output.pages(collection) } else { output.error(WRONG_TYPE) }
+fn write_collection(output: &mut Output, collection: CollectionRef<'_>) {
+    if collection.kind() == Kind::PagedString {
+        output.pages(&collection.to_collection())
+    } else {
+        output.error(WRONG_TYPE)
+    }
 }
 
 /// Executes commands and writes their responses, up to the first command that is postponed.

@@ -10,7 +10,7 @@ use kvd_rest::plain_get::{HeadWriter, Next, Value};
 use kvd_rest::problem::Problem;
 use kvd_store::{CLIENTS, Principal, SMALL_BYTES, Store};
 use kvd_types::output::Output;
-use kvd_types::{Collection, Database, Key};
+use kvd_types::{CollectionRef, Database, Key};
 
 use super::held_gets::HeldGets;
 use super::turn::Turn;
@@ -207,7 +207,7 @@ fn answer_keys(turn: &Turn<'_>, principal: &Principal, keys: &[Key<'_>], output:
 fn answer_collection(
     turn: &Turn<'_>,
     found: Found<'_>,
-    collection: &Collection,
+    collection: CollectionRef<'_>,
     heads: &HeadWriter,
     output: &mut Output,
 ) {
@@ -216,7 +216,7 @@ fn answer_collection(
         return heads.failed_get(&Problem::not_a_string(collection.kind()), &request_id, output);
     };
     write_head(turn.store, found, len, heads, output);
-    output.share_pages(collection, 0..collection.len());
+    output.share_pages(&collection.to_collection(), 0..collection.len());
 }
 
 #[inline(always)]

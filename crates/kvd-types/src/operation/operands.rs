@@ -60,10 +60,10 @@ pub enum Outcome {
     Deleted,
 }
 
-enum Change {
+enum Change<'v> {
     None,
-    Edited(Draft),
-    Created(Draft),
+    Edited(Draft<'v>),
+    Created(Draft<'v>),
     String(Bytes, Option<Range<usize>>),
     /// A change after which the operation does not use the key again.
     Final(Box<Outcome>),
@@ -73,7 +73,7 @@ struct Slot<'v> {
     /// The position of the first occurrence of this key in the operation. Only that slot is used.
     first: usize,
     value: Option<ValueRef<'v>>,
-    change: Change,
+    change: Change<'v>,
 }
 
 /// The keys of a running operation. Each method takes the position of a key in [`Operation::keys`](super::Operation::keys).
@@ -131,7 +131,7 @@ impl<'v> Operands<'v> {
     /// Replaces the collection of the only key with a later version. Nodes that no other version shares are edited in place.
     #[doc(hidden)]
     pub fn lend(&mut self, collection: Collection) {
-        self.slots[0].change = Change::Edited(Draft::from(collection));
+        self.slots[0].change = Change::Edited(Draft::taking(collection, self.account));
     }
 
     /// Returns the collection that was passed to [`lend`](Self::lend), unless the operation has changed the key.
@@ -214,7 +214,7 @@ impl<'v> Operands<'v> {
         let slot = self.slot(at);
         let contents: &Contents = match (&slot.change, slot.value) {
             (Change::Edited(draft) | Change::Created(draft), _) => draft,
-            (Change::None, Some(ValueRef::Collection(collection))) => collection,
+            (Change::None, Some(ValueRef::Collection(collection))) => collection.contents(),
             (Change::None, None) => return Ok(None),
             (Change::String(..) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => {
                 return Err(Error::WrongType);
@@ -236,7 +236,7 @@ impl<'v> Operands<'v> {
     ///
     /// The key does not change unless the draft records an edit. A draft that ends up empty deletes the key, except for a
     /// stream.
-    pub fn edit(&mut self, at: usize, kind: Kind) -> Result<&mut Draft, Error> {
+    pub fn edit(&mut self, at: usize, kind: Kind) -> Result<&mut Draft<'v>, Error> {
         if self.get(at, kind)?.is_none() && matches!(self.slot(at).change, Change::None) {
             let first = self.slots[at].first;
             // A hash whose fields have all expired counts as missing, and stays untouched if the draft records nothing.
@@ -247,7 +247,7 @@ impl<'v> Operands<'v> {
         let first = self.slots[at].first;
         let slot = &mut self.slots[first];
         if let (Change::None, Some(ValueRef::Collection(base))) = (&slot.change, slot.value) {
-            slot.change = Change::Edited(Draft::after(base));
+            slot.change = Change::Edited(Draft::after(base, self.account));
         }
 
         match &mut slot.change {
@@ -257,7 +257,7 @@ impl<'v> Operands<'v> {
     }
 
     /// Replaces the key's value of any type with an empty collection, and returns it for editing.
-    pub fn replace(&mut self, at: usize, kind: Kind) -> &mut Draft {
+    pub fn replace(&mut self, at: usize, kind: Kind) -> &mut Draft<'v> {
         let first = self.slots[at].first;
         let change = &mut self.slots[first].change;
         *change = Change::Created(Draft::new(kind, self.account));

@@ -10,6 +10,11 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-alloc/src/mappings.rs", "installs jemalloc's extent hooks"),
     ("crates/kvd-alloc/src/recent.rs", "freed blocks are linked through their own memory"),
     ("crates/kvd-alloc/src/thread.rs", "reads jemalloc's counters for the current thread"),
+    (
+        "crates/kvd-collections/src/contents.rs",
+        "the same view reads a collection in a record and in its own allocation",
+    ),
+    ("crates/kvd-collections/src/version.rs", "views an allocation whose bytes have the address of its trees"),
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
     ("crates/kvd-engine/src/index/mod.rs", "the index frees its root when it is dropped"),
     ("crates/kvd-engine/src/index/record.rs", "a record is a single variable-sized allocation"),

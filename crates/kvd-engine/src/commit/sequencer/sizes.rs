@@ -22,12 +22,22 @@ pub(super) struct Sizes {
     collections: u64,
     member_bytes: u64,
     node_bytes: u64,
+    inline_bytes: u64,
 }
 
 impl Sizes {
     fn totals(self) -> Totals {
         let Sizes {
-            keys, expiring, key_bytes, string_bytes, record_bytes, collections, member_bytes, node_bytes, ..
+            keys,
+            expiring,
+            key_bytes,
+            string_bytes,
+            record_bytes,
+            collections,
+            member_bytes,
+            node_bytes,
+            inline_bytes,
+            ..
         } = self;
         let value_bytes = string_bytes + member_bytes;
         Totals {
@@ -39,6 +49,7 @@ impl Sizes {
             collections,
             member_bytes,
             node_bytes,
+            inline_bytes,
             ..Totals::default()
         }
     }
@@ -55,10 +66,11 @@ impl Sizes {
             add(&mut self.key_bytes, delta.key_bytes);
             add(&mut self.record_bytes, delta.record_bytes);
         }
-        if delta.collections | delta.member_bytes | delta.node_bytes != 0 {
+        if delta.collections | delta.member_bytes | delta.node_bytes | delta.inline_bytes != 0 {
             add(&mut self.collections, delta.collections);
             add(&mut self.member_bytes, delta.member_bytes);
             add(&mut self.node_bytes, delta.node_bytes);
+            add(&mut self.inline_bytes, delta.inline_bytes);
         }
     }
 }
@@ -78,7 +90,16 @@ impl SequencerGuard<'_> {
 
     pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
         let Totals {
-            keys, expiring, key_bytes, value_bytes, record_bytes, collections, member_bytes, node_bytes, ..
+            keys,
+            expiring,
+            key_bytes,
+            value_bytes,
+            record_bytes,
+            collections,
+            member_bytes,
+            node_bytes,
+            inline_bytes,
+            ..
         } = sizes;
         let string_bytes = value_bytes - member_bytes;
         let stored = &mut self.state.databases[database.index()];
@@ -91,6 +112,7 @@ impl SequencerGuard<'_> {
             collections,
             member_bytes,
             node_bytes,
+            inline_bytes,
             ..*stored
         };
 

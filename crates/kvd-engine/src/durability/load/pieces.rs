@@ -46,7 +46,7 @@ struct LoadingKey {
     versions: VecDeque<(Revision, Change)>,
     is_truncated: bool,
     /// The newest version if it is a collection, which further pieces may continue, and its expiry.
-    open: Option<(Stamp, Draft, Option<Expiry>)>,
+    open: Option<(Stamp, Draft<'static>, Option<Expiry>)>,
 }
 
 impl LoadingKey {
@@ -78,7 +78,9 @@ impl LoadingKey {
 
         let mut draft = match (*base, previous) {
             (None, _) => Draft::new(*kind, &store.account),
-            (Some(base), Some((revision, old))) if base == revision && old.kind() == *kind => Draft::after(&old),
+            (Some(base), Some((revision, old))) if base == revision && old.kind() == *kind => {
+                Draft::taking(old, &store.account)
+            }
             _ => return Err("a piece does not follow the version that it changes"),
         };
         draft.replay(edits).map_err(|damage| damage.0)?;
@@ -90,8 +92,7 @@ impl LoadingKey {
     fn close(&mut self, store: &EngineState) -> Option<(Revision, Collection)> {
         let (stamp, draft, expiry) = self.open.take()?;
         let (collection, _) = draft.finish();
-        let record =
-            OwnedRecord::of_collection(self.key.as_bytes(), collection.clone(), None, expiry, time_of(store, stamp));
+        let record = OwnedRecord::of_collection(self.key.as_bytes(), &collection, None, expiry, time_of(store, stamp));
         self.push(store, stamp.revision, Change::Put(record));
         Some((stamp.revision, collection))
     }

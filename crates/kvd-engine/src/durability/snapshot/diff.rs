@@ -43,6 +43,12 @@ impl Edits {
         (self.0.len() <= EDITS_BYTES_MAX).then_some(())
     }
 
+    /// Adds a stored pair. A score has 8 bytes in an edit, however it is stored.
+    fn put(&mut self, kind: Kind, section: Section, name: &[u8], value: &[u8]) -> Option<()> {
+        let score = (kind == Kind::SortedSet).then(|| Contents::decode_score(value).to_le_bytes());
+        self.add(Edit::Put { section, name, value: score.as_ref().map_or(value, |score| score) })
+    }
+
     /// Merges the pairs of a section, which both versions list in the same order.
     fn pairs(&mut self, section: Section, old: &Contents, new: &Contents) -> Option<()> {
         let has = |contents: &Contents, name: &[u8]| match section {
@@ -59,7 +65,7 @@ impl Edits {
                 (None, None) => return Some(()),
                 (Some((old_name, old_value)), Some((name, value))) if old_name == name => {
                     if old_value != value {
-                        self.add(Edit::Put { section, name, value })?;
+                        self.put(new.kind(), section, name, value)?;
                     }
                     before = old_pairs.next_pair();
                     after = new_pairs.next_pair();
@@ -69,7 +75,7 @@ impl Edits {
                     before = old_pairs.next_pair();
                 }
                 (_, Some((name, value))) if !has(old, name) => {
-                    self.add(Edit::Put { section, name, value })?;
+                    self.put(new.kind(), section, name, value)?;
                     after = new_pairs.next_pair();
                 }
                 _ => return None,

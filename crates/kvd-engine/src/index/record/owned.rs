@@ -9,8 +9,9 @@ use kvd_tree::Relocation;
 use kvd_types::{Collection, ContentType, Expiry};
 
 use super::{
-    CollectionTail, ELAPSED, EXPIRES, EXPIRES_AT_MS_MAX, HEAD, LONG_KEY, Record, SHAREABLE_BYTES_MIN, SHARED,
-    SHARED_BYTES, TIME_BYTES, TIMED, TYPED, VALUE_WIDTH_SHIFT, free, layout, reference_bytes, value_width,
+    CollectionTail, ELAPSED, EXPIRES, EXPIRES_AT_MS_MAX, HEAD, INLINE_COLLECTION, LONG_KEY, Record,
+    SHAREABLE_BYTES_MIN, SHARED, SHARED_BYTES, TIME_BYTES, TIMED, TYPED, VALUE_WIDTH_SHIFT, free, layout,
+    reference_bytes, value_width,
 };
 use crate::sync::AtomicU64;
 
@@ -25,6 +26,8 @@ enum Tail<'v> {
     /// A string, and the length from which it is shared.
     String(&'v Bytes, usize),
     Collection(Collection),
+    /// The bytes of a small collection.
+    Inline(&'v [u8]),
 }
 
 const _: () = assert!(align_of::<CollectionTail>() == align_of::<Bytes>());
@@ -53,12 +56,13 @@ impl OwnedRecord {
 
     pub(crate) fn of_collection(
         key: &[u8],
-        collection: Collection,
+        collection: &Collection,
         content_type: Option<&ContentType>,
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
     ) -> OwnedRecord {
-        OwnedRecord::with_tail(key, Tail::Collection(collection), content_type, expiry, written_at_ms)
+        let tail = collection.inline_bytes().map_or_else(|| Tail::Collection(collection.clone()), Tail::Inline);
+        OwnedRecord::with_tail(key, tail, content_type, expiry, written_at_ms)
     }
 
     #[inline(always)]
@@ -71,6 +75,7 @@ impl OwnedRecord {
     ) -> OwnedRecord {
         let (value, is_shared, value_width_log2): (&[u8], _, _) = match tail {
             Tail::Collection(_) => (&[], true, 0),
+            Tail::Inline(bytes) => (bytes, false, u64::from(bytes.len() > 0xff)),
             Tail::String(value, shared_bytes_min) => match value.len() {
                 0..=0xff => (value, false, 0),
                 0x100..=0xffff => (value, value.len() >= shared_bytes_min, 1),
@@ -88,6 +93,7 @@ impl OwnedRecord {
             | if written_at_ms.is_some() { TIMED } else { 0 }
             | if content_type.is_some() { TYPED } else { 0 }
             | if is_shared { SHARED } else { 0 }
+            | if matches!(tail, Tail::Inline(_)) { INLINE_COLLECTION } else { 0 }
             | if key_width == 1 { 0 } else { LONG_KEY }
             | value_width_log2 << VALUE_WIDTH_SHIFT;
 
@@ -135,6 +141,7 @@ impl OwnedRecord {
         write(key_at, key);
         match tail {
             Tail::String(..) if !is_shared => write(value_at, value),
+            Tail::Inline(bytes) => write(value_at, bytes),
             // SAFETY: `value_at` is aligned for `Bytes`, and the layout has space for one there.
             Tail::String(value, _) => unsafe { pointer.add(value_at).cast().write(Bytes::clone(value)) },
             // SAFETY: a tail has the alignment of `Bytes`, and the layout has space for one.
@@ -148,7 +155,8 @@ impl OwnedRecord {
 
     /// Returns a copy of `record` with the same revision, if the record or a part of its value should move.
     pub(in crate::index) fn relocated(record: Record<'_>, relocation: &mut Relocation<'_>) -> Option<OwnedRecord> {
-        let moved_collection = record.collection().and_then(|collection| collection.relocated(relocation));
+        let collection = record.collection_tail().map(CollectionTail::collection);
+        let moved_collection = collection.and_then(|collection| collection.relocated(relocation));
         let moved_value = record
             .shared_value()
             .filter(|value| value.len() < SHARED_BYTES && relocation.should_move(&value[0]))
@@ -167,7 +175,7 @@ impl OwnedRecord {
             pointer.cast::<AtomicU64>().write(AtomicU64::new(record.flags()));
             pointer.add(HEAD).copy_from_nonoverlapping(record.0.add(HEAD), value_at - HEAD);
             let value = pointer.add(value_at);
-            if let Some(collection) = moved_collection.or_else(|| record.collection().cloned()) {
+            if let Some(collection) = moved_collection.or_else(|| collection.cloned()) {
                 value.cast().write(CollectionTail::new(collection));
             } else if let Some(shared) = moved_value.or_else(|| record.shared_value().cloned()) {
                 value.cast().write(shared);

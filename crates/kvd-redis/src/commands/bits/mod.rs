@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
 fn slices(string: ValueRef<'_>, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
     let (mut plain, mut pages) = match string {
         ValueRef::String(plain) => (Some(&plain[range]), None),
-        ValueRef::Collection(pages) => (None, Some(pages.slices(range))),
+        ValueRef::Collection(pages) => (None, Some(pages.contents().slices(range))),
     };
     iter::from_fn(move || plain.take().or_else(|| pages.as_mut()?.next()))
 }

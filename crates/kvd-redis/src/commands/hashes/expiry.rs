@@ -69,7 +69,7 @@ fn expiry_of(hash: &Contents, name: &[u8], now_ms: u64) -> Option<Option<u64>> {
 }
 
 /// Sets the expiry time of an existing field, or removes the field if that time has passed.
-pub(super) fn expire_field(hash: &mut Draft, name: &[u8], time_ms: u64, now_ms: u64) {
+pub(super) fn expire_field(hash: &mut Draft<'_>, name: &[u8], time_ms: u64, now_ms: u64) {
     if time_ms <= now_ms {
         hash.remove(name);
     } else {

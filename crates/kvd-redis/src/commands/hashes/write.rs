@@ -10,7 +10,7 @@ use crate::members::{charge_bytes, with_event};
 
 /// Sets a field and removes its expiry time. Returns whether the field is new.
 #[inline]
-pub(super) fn overwrite(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64) -> bool {
+pub(super) fn overwrite(hash: &mut Draft<'_>, name: &[u8], value: &[u8], now_ms: u64) -> bool {
     let is_new = hash.put(name, value);
     let Some(time_ms) = hash.field_expiry(name) else { return is_new };
     hash.set_field_expiry(name, None);
@@ -18,7 +18,7 @@ pub(super) fn overwrite(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64
 }
 
 /// Sets a field and keeps its expiry time, unless that time has passed.
-pub(super) fn update(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64) {
+pub(super) fn update(hash: &mut Draft<'_>, name: &[u8], value: &[u8], now_ms: u64) {
     if hash.field_has_expired(name, now_ms) {
         hash.set_field_expiry(name, None);
     }

@@ -35,7 +35,7 @@ impl End {
     }
 
     #[inline]
-    fn push<'e>(self, list: &mut Draft, elements: impl Iterator<Item = &'e [u8]>) {
+    fn push<'e>(self, list: &mut Draft<'_>, elements: impl Iterator<Item = &'e [u8]>) {
         for element in elements {
             let rank = if self == End::Left { 0 } else { list.len() };
             list.insert(rank, element);
@@ -44,7 +44,7 @@ impl End {
     }
 
     #[inline]
-    fn remove(self, list: &mut Draft, count: usize) {
+    fn remove(self, list: &mut Draft<'_>, count: usize) {
         list.cut(self.ranks(count, list.len()));
         list.notify(if self == End::Left { "lpop" } else { "rpop" });
     }

@@ -117,7 +117,7 @@ fn store<'e>(call: &mut Call, lookups: impl Iterator<Item = (&'e [u8], &'e [u8])
     Ok(())
 }
 
-fn check_size(list: &Draft) -> Result<(), Error> {
+fn check_size(list: &Draft<'_>) -> Result<(), Error> {
     if list.edits().len() > STORED_BYTES_MAX {
         return Err(invalid("ERR the result of SORT is larger than 512 MiB; store a part of it with LIMIT"));
     }

@@ -63,7 +63,8 @@ impl Source<'_> {
 
     /// Returns the weighted score of a member with this stored value. It is NaN for zero times infinity.
     fn score(&self, value: &[u8]) -> f64 {
-        value.try_into().map_or(1.0, f64::from_le_bytes) * self.weight
+        let score = if value.is_empty() { 1.0 } else { Contents::decode_score(value) };
+        score * self.weight
     }
 }
 

@@ -54,7 +54,7 @@ impl<'a> Claim<'a> {
     }
 
     /// Tries to claim one entry, and adds it to the answer if that succeeds.
-    fn attempt(&self, draft: &mut Draft, id: Id, answer: &mut Answer) -> Result<Attempt, Error> {
+    fn attempt(&self, draft: &mut Draft<'_>, id: Id, answer: &mut Answer) -> Result<Attempt, Error> {
         let Some(fields) = stream::entry(draft, id)? else {
             stream::remove_pending(draft, self.group, id)?;
             return Ok(Attempt::Deleted);

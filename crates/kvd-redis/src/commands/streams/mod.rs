@@ -81,7 +81,7 @@ fn check_name(what: &str, name: &[u8]) -> Result<(), Error> {
 }
 
 /// Records that a consumer has tried to get entries, and whether it got any. Creates the consumer if it is missing.
-fn touch_consumer(draft: &mut Draft, group: &[u8], name: &[u8], now_ms: u64, is_active: bool) -> Result<(), Error> {
+fn touch_consumer(draft: &mut Draft<'_>, group: &[u8], name: &[u8], now_ms: u64, is_active: bool) -> Result<(), Error> {
     let old = stream::consumer(draft, group, name)?;
     let new = Consumer {
         seen_at_ms: now_ms,

@@ -82,7 +82,7 @@ impl Trim {
     }
 
     /// Removes the oldest entries, and returns their number.
-    pub(super) fn apply(&self, draft: &mut Draft) -> Result<usize, Error> {
+    pub(super) fn apply(&self, draft: &mut Draft<'_>) -> Result<usize, Error> {
         let len = draft.len();
         let mut count = match self.threshold {
             None => return Ok(0),
