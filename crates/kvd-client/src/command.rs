@@ -139,7 +139,7 @@ impl<'a> Command<'a> {
     /// Reverses [`into_internal`](Command::into_internal).
     fn from_internal(command: Internal<'a>) -> Command<'a> {
         convert!(command, Internal => Command, Transaction {}, Command::from_internal,
-            Internal::Operation(_) => unreachable!("a public command never converts to an operation"),)
+            Internal::Operation(_) | Internal::DeleteList(_) => unreachable!("no public command converts to this one"),)
     }
 
     /// Returns the key of a single-key command.

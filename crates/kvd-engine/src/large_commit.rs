@@ -11,7 +11,8 @@ use kvd_types::{Effect, Error, Key, RECORD_OVERHEAD_BYTES, scratch};
 use crate::command::current::Current;
 use crate::commit::mutation::Mutation;
 use crate::commit::string_delta;
-use crate::index::{CompactTarget, Hashed, HomeBucket, PREFETCH_DISTANCE, SHARED_BYTES};
+use crate::index::{CompactTarget, Hashed, HomeBucket, NODE_BYTES, PREFETCH_DISTANCE, SHARED_BYTES};
+use crate::memory::unsettled::QUEUED_BYTES;
 use crate::store::EngineState;
 
 /// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
@@ -29,6 +30,14 @@ pub(crate) const MUTATION_BYTES: usize = size_of::<(usize, Mutation<'_>)>();
 /// The memory for each installed mutation: its position, its version node, and two entries in the list of garbage. The key's
 /// current version is freed before the garbage arises.
 const INSTALLED_BYTES: usize = 104 - size_of::<Current<'_>>();
+
+/// The peak memory for each key while a [large delete](crate::commit::large_delete) takes its locks: its hash, its lock, the
+/// position of that lock, and an entry of four words in the list that is sorted into lock order.
+const DELETE_LOCK_BYTES: usize = size_of::<Hashed<'_>>() + size_of::<HomeBucket<'_>>() + 5 * size_of::<usize>();
+
+/// The memory for each key that a large delete removes: its version node, and its entry in the queue of `version_gc`. The
+/// position of the key's lock is freed before that entry arises.
+const TOMBSTONE_BYTES: usize = NODE_BYTES + QUEUED_BYTES - size_of::<usize>();
 
 /// The size of an effect in the journal, apart from its key and its value.
 const EFFECT_HEAD_BYTES: usize = 24;
@@ -50,6 +59,17 @@ pub(crate) fn reserve(keys: usize) -> Result<(), Error> {
 pub(crate) fn reserve_locks(keys: usize, extra_bytes: usize) -> Result<(), Error> {
     check_total(keys)?;
     reserve_list(keys, LOCK_BYTES + extra_bytes)
+}
+
+/// Reserves the memory with which a large delete locks this many keys.
+pub(crate) fn reserve_delete_locks(keys: usize) -> Result<(), Error> {
+    check_total(keys)?;
+    reserve_list(keys, DELETE_LOCK_BYTES)
+}
+
+/// Reserves the memory with which a large delete removes this many keys, and encodes them into `journal_bytes`.
+pub(crate) fn reserve_tombstones(keys: usize, journal_bytes: usize) -> Result<(), Error> {
+    scratch::reserve(keys * TOMBSTONE_BYTES + journal_bytes)
 }
 
 /// Fails if a commit of this many keys is too large for a thread that serves other clients. Reservations do not add up there.

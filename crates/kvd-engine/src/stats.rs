@@ -328,6 +328,7 @@ pub(crate) fn keys_written(command: &Command<'_>) -> usize {
         Command::Operation(operation) => operation.keys.iter().filter(|key| key.is_written).count(),
         Command::MultiSet { sets } => sets.len(),
         Command::MultiDelete { deletes, .. } => deletes.len(),
+        Command::DeleteList(keys) => keys.len(),
         Command::Transaction(transaction) => transaction.commands.iter().map(keys_written).sum(),
         Command::Get { .. }
         | Command::Peek { .. }

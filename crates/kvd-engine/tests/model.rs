@@ -167,6 +167,7 @@ impl Model {
             }
             Command::Clear => Ok(self.clear(Database::ZERO.into())),
             Command::ClearDatabases(databases) => Ok(self.clear(*databases)),
+            Command::DeleteList(_) => unreachable!("`transactions::large` tests lists of keys"),
             Command::Operation(_) => unreachable!("these tests use only strings"),
         }
     }

@@ -65,6 +65,15 @@ const SHARING_BYTES_MAX: usize = SPACE_BYTES / 4;
 #[derive(Debug, Default)]
 pub struct EncodeBuffer(BytesMut);
 
+impl EncodeBuffer {
+    /// Prepares for a commit of about `bytes`, so that a large one is not copied as it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        if bytes > SPACE_BYTES {
+            self.0 = BytesMut::with_capacity(bytes);
+        }
+    }
+}
+
 /// The encoded effects of one commit, whose revision is filled in later.
 #[derive(Clone, Debug)]
 pub struct Encoded {

@@ -89,6 +89,7 @@ pub fn of_command(command: &Command<'_>) -> Databases {
         Command::MultiGet { keys, .. } => keys.iter().map(Key::database).collect(),
         Command::MultiSet { sets } => sets.iter().map(|set| set.key.database()).collect(),
         Command::MultiDelete { deletes, .. } => deletes.iter().map(|delete| delete.key.database()).collect(),
+        Command::DeleteList(keys) => keys.database().into(),
         Command::Transfer(transfer) => Databases::from(transfer.from.database()).with(transfer.to.database()),
         Command::Transaction(transaction) => {
             let commands = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());

@@ -210,6 +210,7 @@ fn each_key(command: &Command<'_>, visit: &mut impl FnMut(&Key<'_>, bool)) {
                 visit(&delete.key, compares(&delete.condition));
             }
         }
+        Command::DeleteList(_) => command.each_key(&mut |key| visit(key, false)),
         Command::Transaction(transaction) => {
             for check in &transaction.checks {
                 visit(&check.key, compares(&check.condition));

@@ -104,6 +104,7 @@ fn items(command: &Command<'_>) -> usize {
         Command::MultiGet { keys, .. } => keys.len(),
         Command::MultiSet { sets } => sets.len(),
         Command::MultiDelete { deletes, .. } => deletes.len(),
+        Command::DeleteList(keys) => keys.len(),
         Command::Operation(operation) => operation.arguments.len(),
         Command::Transaction(transaction) => {
             let commands = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{ContentType, Cursor, Database, Databases, Etag, Key, Operation, ReplyEncoder, Revision, Ttl};
+use crate::{ContentType, Cursor, Database, Databases, Etag, Key, KeyList, Operation, ReplyEncoder, Revision, Ttl};
 
 /// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +37,8 @@ pub enum Command<'a> {
         /// Whether one missing key makes the whole command fail.
         require_all: bool,
     },
+    /// Works like an unconditional `MultiDelete`, but needs no memory for each key. It is not allowed in a transaction.
+    DeleteList(KeyList),
     /// Reads a key without updating statistics or the access frequency used for eviction.
     Peek {
         /// The key.
@@ -350,6 +352,7 @@ impl Command<'_> {
                     select(&mut delete.key);
                 }
             }
+            Command::DeleteList(keys) => keys.database = database,
             Command::Transfer(Transfer { from, to, .. }) => {
                 select(from);
                 select(to);
@@ -391,6 +394,7 @@ impl Command<'_> {
             Command::MultiDelete { deletes, require_all } => {
                 Command::MultiDelete { deletes: deletes.into_iter().map(Delete::into_owned).collect(), require_all }
             }
+            Command::DeleteList(keys) => Command::DeleteList(keys),
             Command::Peek { key } => Command::Peek { key: key.into_owned() },
             Command::Modify(modify) => Command::Modify(Modify { key: modify.key.into_owned(), ..modify }),
             Command::Transfer(Transfer { from, to, replace, keep }) => {

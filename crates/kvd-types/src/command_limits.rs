@@ -36,6 +36,7 @@ impl Limits {
                 })
             }
             Command::MultiDelete { deletes, .. } => self.check_batch_items(deletes.len()),
+            Command::DeleteList(keys) => self.check_batch_items(keys.len()),
             Command::Modify(modify) => match &modify.rule {
                 Rule::Expire { .. } => Ok(()),
                 Rule::Increment { .. } | Rule::IncrementFloat { .. } | Rule::IncrementDecimal { .. } => {

@@ -86,6 +86,7 @@ impl Grant {
             Command::MultiSet { sets } => each(sets, |set| write(&set.key)),
             Command::Delete(delete) => write(&delete.key),
             Command::MultiDelete { deletes, require_all: _ } => each(deletes, |delete| write(&delete.key)),
+            Command::DeleteList(keys) => each(keys.iter(), |key| write(&key)),
             Command::Modify(modify) => write(&modify.key),
             Command::Rollback(rollback) => write(&rollback.key),
             Command::Transfer(transfer) => {

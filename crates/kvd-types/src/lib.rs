@@ -22,6 +22,7 @@ mod error;
 pub mod fraction;
 mod grant;
 mod key;
+mod key_list;
 mod limits;
 #[allow(missing_docs, reason = "the names of the accessors say what they do")]
 mod operation;
@@ -49,6 +50,7 @@ pub use error::{Deferral, Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
 pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
 pub use kvd_collections::{self as collections, Collection, CollectionRef, Kind};
+pub use key_list::{KeyList, KeyNames};
 pub use limits::{
     KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
     URL_BYTES_MAX,

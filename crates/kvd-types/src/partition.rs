@@ -75,7 +75,18 @@ impl Partitions {
 
 impl<'a> Command<'a> {
     /// Calls `visit` for each key that the command names. Lists and clears name no keys.
-    pub fn each_key<'c>(&'c self, visit: &mut impl FnMut(&'c Key<'a>)) {
+    pub fn each_key(&self, visit: &mut impl FnMut(&Key<'_>)) {
+        let Command::DeleteList(keys) = self else { return self.each_key_ref(visit) };
+        for key in keys.iter() {
+            visit(&key);
+        }
+    }
+
+    /// Works like [`each_key`](Command::each_key), but lets `visit` keep the references.
+    ///
+    /// # Panics
+    /// Panics for a [`Command::DeleteList`], which contains no [`Key`].
+    pub fn each_key_ref<'c>(&'c self, visit: &mut impl FnMut(&'c Key<'a>)) {
         match self {
             Command::Get { key } | Command::Peek { key } | Command::GetAt { key, .. } | Command::History { key } => {
                 visit(key);
@@ -108,7 +119,7 @@ impl<'a> Command<'a> {
                     visit(&check.key);
                 }
                 for command in commands.iter().chain(otherwise.iter().flatten()) {
-                    command.each_key(visit);
+                    command.each_key_ref(visit);
                 }
             }
             Command::Operation(operation) => {
@@ -116,6 +127,7 @@ impl<'a> Command<'a> {
                     visit(&operand.key);
                 }
             }
+            Command::DeleteList(_) => unreachable!("a transaction cannot contain a list of keys"),
             Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {}
         }
     }

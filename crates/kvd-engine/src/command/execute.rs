@@ -176,6 +176,7 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         Command::MultiSet { sets } => write::multi_set(store, worker, sets),
         Command::Delete(delete) => pipeline::execute_one(store, worker, command, &delete.key),
         Command::MultiDelete { deletes, require_all } => write::multi_delete(store, worker, deletes, *require_all),
+        Command::DeleteList(keys) => write::delete_list(store, worker, keys),
         Command::Modify(modify) => pipeline::execute_one(store, worker, command, &modify.key),
         Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
         Command::Operation(operation) => match single::key_of(command) {

@@ -22,8 +22,8 @@ pub(super) fn execute(
     command: &Command<'_>,
     locked: impl Fn(&mut Worker) -> Result<Reply, Error>,
 ) -> Result<Reply, Error> {
-    // A transaction cannot contain a rollback.
-    let attempts = if matches!(command, Command::Rollback(_)) { 0 } else { CONFLICTS_MAX };
+    // A transaction cannot contain these commands.
+    let attempts = if matches!(command, Command::Rollback(_) | Command::DeleteList(_)) { 0 } else { CONFLICTS_MAX };
     for _ in 0..attempts {
         // A command that has found no memory must return to its caller.
         scratch::confirm()?;

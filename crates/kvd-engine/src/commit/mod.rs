@@ -8,6 +8,7 @@ pub(crate) mod clocks;
 pub(crate) mod discard;
 pub(crate) mod faulty_steps;
 pub(crate) mod history_range;
+pub(crate) mod large_delete;
 pub(crate) mod last_attempt;
 pub(crate) mod mutation;
 pub(crate) mod pass;

@@ -15,7 +15,7 @@
 //! | Wake the clients that wait for a changed collection | Cannot fail |
 //!
 //! `pass` takes these steps for commits of one key. If no reader needs the old version (checked in SEQ), their records go
-//! straight into the slots, without version nodes.
+//! straight into the slots, without version nodes. `large_delete` takes them for a delete of thousands of keys.
 //!
 //! `decide` runs under the bucket locks, so what it reads stays valid until the commit and contention causes no
 //! retries. The size of the result may only be known at that point. A commit must not wait for capacity while it holds
@@ -178,7 +178,7 @@ pub(crate) fn commit_empty(store: &EngineState, worker: &mut Worker) -> Result<(
 /// Retries `try_commit` until it succeeds or fails permanently. The attempt may have read commits that are not visible yet,
 /// so this sets `worker.position` to the position that the response must wait for.
 #[inline]
-fn attempt(
+pub(super) fn attempt(
     store: &EngineState,
     worker: &mut Worker,
     key_count: usize,

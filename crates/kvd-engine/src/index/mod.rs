@@ -52,8 +52,8 @@ use root::Location;
 pub(crate) use root::Root;
 pub(crate) use scan::{Expired, Reordered};
 pub(crate) use table::SegmentLimits;
-pub(crate) use target::{CompactTarget, HomeBucket, PREFETCH_DISTANCE, Target, prefetch_ahead};
-pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
+pub(crate) use target::{CompactTarget, HomeBucket, PREFETCH_DISTANCE, Target, prefetch_ahead, prefetch_installed};
+pub(crate) use version::{At, Change, Commit, Horizon, NODE_BYTES, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 
 use crate::memory::reclaim::{Guard, Trash};

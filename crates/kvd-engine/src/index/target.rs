@@ -56,7 +56,40 @@ pub(crate) fn prefetch_ahead(buckets: &[HomeBucket<'_>], bucket_of: &[usize], ke
     buckets[bucket_of[PREFETCH_DISTANCE]].locked.bucket.prefetch(Word::tag_of(keys[PREFETCH_DISTANCE].fast()));
 }
 
+/// Prefetches the version nodes and the replaced records that [`HomeBucket::each_installed`] needs for the next `buckets`.
+pub(crate) fn prefetch_installed<'g>(buckets: &[HomeBucket<'g>], guard: &'g Guard<'_>) {
+    let Some(farthest) = buckets.get(3 * PREFETCH_DISTANCE) else { return };
+    prefetch(std::ptr::from_ref(farthest.locked.bucket).cast());
+
+    buckets[2 * PREFETCH_DISTANCE].locked.for_each_slot(guard, |_, word| {
+        if word.is_node() {
+            word.prefetch();
+        }
+    });
+    buckets[PREFETCH_DISTANCE].locked.for_each_slot(guard, |_, word| {
+        if let Some(before) = version::before_installed(word, guard) {
+            before.prefetch();
+        }
+    });
+}
+
 impl<'g> HomeBucket<'g> {
+    /// Visits the targets and keys of the nodes that the current commit has installed, and whose revision is not set yet. The
+    /// commit must not have created any key.
+    pub(crate) fn each_installed(
+        &self,
+        index: &Index,
+        guard: &'g Guard<'_>,
+        mut visit: impl FnMut(Target<'g>, Hashed<'_>),
+    ) {
+        self.locked.for_each_slot(guard, |slot, word| {
+            let Some(before) = version::before_installed(word, guard) else { return };
+            let record = version::any_record(before, guard).expect("the key had a value before the commit");
+            let key = index.hash(record.key());
+            visit(self.expand(index, key, CompactTarget { slot, before }), key);
+        });
+    }
+
     /// Reverses [`Target::compact`] for a key of this bucket.
     pub(crate) fn expand(
         &self,
@@ -128,6 +161,11 @@ impl<'g> Target<'g> {
     /// Returns whether the slot is empty or holds a single version that all readers see.
     pub(crate) fn is_plain(&self) -> bool {
         !self.before.is_node()
+    }
+
+    /// Returns whether the current commit has already installed a node in the slot.
+    pub(crate) fn is_installed(&self, guard: &Guard<'_>) -> bool {
+        version::before_installed(self.slot.word(), guard).is_some()
     }
 
     /// Writes the change directly into the slot without a version node. Call it under the sequencer lock, just before

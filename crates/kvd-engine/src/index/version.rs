@@ -34,6 +34,8 @@ pub(super) struct Node {
     commit: *const Commit,
 }
 
+pub(crate) const NODE_BYTES: usize = size_of::<Node>();
+
 // SAFETY: all mutable fields are atomic, and `commit` outlives every reader that can see `revision` as 0.
 unsafe impl Sync for Node {}
 
@@ -252,6 +254,12 @@ impl ReadPoints {
         !node.new.is_record() && node.revision() <= self.forgotten.min(self.visible)
     }
 
+    /// Adds a read point just before `revision`, so that pruning retains the versions that this commit has replaced.
+    pub(crate) fn retain_before(&mut self, revision: Revision) {
+        let position = self.points.partition_point(|point| *point < revision.0);
+        self.points.insert(position, revision.0 - 1);
+    }
+
     pub(crate) fn oldest(&self) -> u64 {
         *self.points.first().expect("VISIBLE is always a read point")
     }
@@ -446,6 +454,14 @@ pub(super) fn newest_bytes(word: Word, guard: &Guard<'_>) -> u64 {
 /// chain.
 pub(super) fn held_bytes(before: Word, guard: &Guard<'_>) -> u64 {
     newest_bytes(before, guard) + size_of::<Node>() as u64
+}
+
+/// Returns the rest of the chain if its first node has no revision of its own yet. Every commit sets the revisions of its nodes
+/// before it unlocks their buckets, so such a node belongs to the holder of the bucket lock, who must be the caller.
+pub(super) fn before_installed(word: Word, guard: &Guard<'_>) -> Option<Word> {
+    let DecodedWord::Node(node) = word.view(guard) else { return None };
+    // Relaxed: the bucket lock orders all writes of the revision.
+    (node.revision.load(Ordering::Relaxed) == 0).then(|| node.old())
 }
 
 /// Sets the revision of the chain's first node.

@@ -13,6 +13,7 @@ use kvd_types::{Database, Databases, Error, Key, Reason};
 
 use crate::command::current::{Current, Located};
 use crate::command::moment::Moment;
+use crate::commit::large_delete;
 use crate::commit::last_attempt::Retries;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
 use crate::commit::pass::Pass;
@@ -92,6 +93,25 @@ pub(crate) fn many<'c>(
             }
             Ok(mutations)
         })
+    })
+}
+
+/// Admits and runs a delete with [`large_delete::commit`]. A delete is never refused for lack of memory.
+pub(crate) fn large_delete(
+    store: &EngineState,
+    worker: &mut Worker,
+    keys: large_delete::Keys<'_>,
+) -> Result<Committed, Error> {
+    let demand = (0..keys.len).fold(CapacityDemand::NONE, |demand, at| demand.delete(&keys.get(at)));
+    admit(store, worker, keys.len, demand, |worker, demand, admission| {
+        let weigh = |key: &Key<'_>, current: &Current<'_>| growth(key, current, &Mutation::Delete(Reason::Asked));
+        let (committed, grown_bytes) = large_delete::commit(store, worker, keys, demand, &weigh)?;
+
+        if let Some(overdraft) = admission.overdraft.filter(|_| committed.changed > 0 && !admission.is_memory_full()) {
+            // This only returns the freed bytes to the reserve.
+            assert!(overdraft.check(store, grown_bytes).is_ok(), "a commit that does not grow always fits");
+        }
+        Ok(Outcome::Done(committed))
     })
 }
 

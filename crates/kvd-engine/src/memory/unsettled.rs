@@ -18,6 +18,9 @@ pub(crate) const POPPED_MAX: usize = 64;
 /// A queue keeps space for this many keys after it has been drained.
 const KEPT_KEYS: usize = 256;
 
+/// The memory of one key in a queue.
+pub(crate) const QUEUED_BYTES: usize = size_of::<(u64, Database, u64)>();
+
 /// One queue for each worker, so that writers of different keys share no lock. Every key with retained versions is listed in some
 /// queue, and stale entries are harmless.
 #[derive(Default)]
@@ -55,6 +58,11 @@ impl GcQueue {
             waiting.push(Reverse((revision.0, database, *hash)));
         }
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: `pop` tolerates a stale length
+    }
+
+    /// Prepares for `count` more keys, so that the heap is not copied as it grows.
+    pub(crate) fn reserve(&self, count: usize) {
+        lock(&self.waiting).reserve_exact(count);
     }
 
     #[inline]

@@ -280,7 +280,7 @@ impl<'c> Named<'c> {
         }
         for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
             overlay::check_allowed(command)?;
-            command.each_key(&mut |key| named.add(key));
+            command.each_key_ref(&mut |key| named.add(key));
         }
         Ok(named)
     }

@@ -153,6 +153,7 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
         Command::Clear | Command::ClearDatabases(_) => {
             "cannot clear a database inside a transaction; send the clear as a separate request"
         }
+        Command::DeleteList(_) => "cannot delete a shared list of keys inside a transaction; use a batch delete",
         Command::Transaction(_) => "cannot nest transactions; add the inner commands to the outer transaction",
     };
     Err(Error::NotInTransaction { what })

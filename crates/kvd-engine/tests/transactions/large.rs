@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 
 use kvd_engine::{Config, Engine, request_thread};
 use kvd_types::*;
@@ -16,8 +17,12 @@ fn keys() -> impl Iterator<Item = Key<'static>> {
 
 /// Returns a store in which every second key expires after a second.
 fn filled() -> Engine {
+    filled_with(Config::default())
+}
+
+fn filled_with(config: Config) -> Engine {
     let limits = Limits { batch_items_max: KEYS, transaction_ops_max: KEYS, ..Limits::default() };
-    let engine = Engine::open(Config { limits, ..Config::default() });
+    let engine = Engine::open(Config { limits, ..config });
     let ttls = [Ttl::None, Ttl::Ms(1_000)].into_iter().cycle();
     let sets = keys().zip(ttls).map(|(key, ttl)| Set { ttl, ..Set::new(key, "v") }).collect();
     engine.execute(&mut engine.worker(), &Command::MultiSet { sets }).unwrap();
@@ -43,7 +48,7 @@ fn a_delete_reserves_little_memory_and_less_for_missing_keys() {
     let engine = filled();
     let command = Command::MultiDelete { deletes: keys().map(Delete::new).collect(), require_all: false };
 
-    for (expected, key_bytes_max) in [(KEYS, 250), (0, 130)] {
+    for (expected, key_bytes_max) in [(KEYS, 140), (0, 90)] {
         let bytes = Rc::new(Cell::new(0));
         let reply =
             scratch::metered(Box::new(Sum(Rc::clone(&bytes))), || engine.execute(&mut engine.worker(), &command));
@@ -51,6 +56,109 @@ fn a_delete_reserves_little_memory_and_less_for_missing_keys() {
         assert!(matches!(reply, Ok(Reply::MultiDeleted { deleted, .. }) if deleted == expected), "{reply:?}");
         assert!(bytes.get() <= KEYS * key_bytes_max, "{}", bytes.get() / KEYS);
     }
+}
+
+struct Names(Vec<Key<'static>>);
+
+impl KeyNames for Names {
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn name(&self, index: usize) -> &[u8] {
+        self.0[index].as_bytes()
+    }
+}
+
+fn delete_list(keys: impl Iterator<Item = Key<'static>>) -> Command<'static> {
+    Command::DeleteList(KeyList::new(Database::ZERO, Arc::new(Names(keys.collect()))).unwrap())
+}
+
+#[test]
+fn a_large_delete_is_one_commit_of_the_live_keys_in_their_order() {
+    for history in [0, 2] {
+        let engine = filled_with(Config { history, ..Config::default() });
+        let worker = &mut engine.worker();
+        engine.tick(2_000);
+        let view = engine.view().unwrap();
+        let mut watch = engine.watch(None).unwrap();
+
+        // Half of these keys have expired, and each is named twice.
+        let named = || keys().take(KEYS / 2);
+        let reply = engine.execute(worker, &delete_list(named().chain(named())));
+
+        let revision = Revision(view.revision().0 + 1);
+        assert_eq!(reply, Ok(Reply::MultiDeleted { revision, deleted: KEYS / 4, missing: KEYS / 4 * 3 }));
+        assert!(named().all(|key| engine.look(worker, &key, false).is_none()));
+        assert!(named().step_by(2).all(|key| view.get(&engine, worker, &key).unwrap().is_some()));
+        assert_eq!(keys().filter(|key| engine.look(worker, key, false).is_some()).count(), KEYS / 4);
+
+        engine.flush(0).unwrap();
+        let polled = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 2);
+        let Poll::Ready(Ok(commits)) = polled else { panic!("the watch has no commit") };
+        let deletes = named().step_by(2).map(|key| Effect::Delete { key, reason: Reason::Asked });
+        assert_eq!(commits.len(), 1);
+        assert!(commits[0].effects().into_iter().eq(deletes));
+    }
+}
+
+#[test]
+fn a_large_delete_during_a_rehash_leaves_no_versions() {
+    let engine = filled();
+    let worker = &mut engine.worker();
+    engine.rekey(worker);
+    // Each commit moves a few buckets, so the keys are then in both tables.
+    for key in keys().take(200) {
+        engine.execute(worker, &Command::Set(Set::new(key, "new"))).unwrap();
+    }
+
+    let reply = engine.execute(worker, &delete_list(keys()));
+    while engine.maintain(worker) {}
+
+    assert!(matches!(reply, Ok(Reply::MultiDeleted { deleted: KEYS, missing: 0, .. })), "{reply:?}");
+    let totals = engine.stats().totals;
+    assert_eq!((totals.keys, totals.history_bytes), (0, 0));
+}
+
+#[test]
+fn a_large_delete_frees_its_records_before_it_returns() {
+    let engine = filled();
+    let before = engine.stats().totals;
+
+    engine.execute(&mut engine.worker(), &delete_list(keys())).unwrap();
+
+    let after = engine.stats().totals;
+    assert_eq!((after.keys, after.expiring, after.key_bytes, after.record_bytes, after.history_bytes), (0, 0, 0, 0, 0));
+    assert!(after.index_bytes < before.index_bytes / 4, "{after:?}");
+}
+
+/// Makes keys expire at each reservation, of which one lies between a delete's lookups and its commit.
+struct ExpiringMeter(Engine);
+
+impl scratch::Meter for ExpiringMeter {
+    fn reserve(&self, bytes: usize) -> bool {
+        // Only the reservation of the locks is larger.
+        if (1..KEYS * 80).contains(&bytes) {
+            self.0.tick(2_000);
+        }
+        true
+    }
+
+    fn admit_reply(&self, _: usize) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_large_delete_starts_again_if_its_keys_expire_before_the_commit() {
+    let engine = filled();
+    let meter = Box::new(ExpiringMeter(engine.clone()));
+
+    let reply = scratch::metered(meter, || engine.execute(&mut engine.worker(), &delete_list(keys())));
+
+    assert_eq!(reply, Ok(Reply::MultiDeleted { revision: Revision(2), deleted: KEYS / 2, missing: KEYS / 2 }));
+    let totals = engine.stats().totals;
+    assert_eq!((totals.keys, totals.history_bytes), (KEYS as u64 / 2, 0));
 }
 
 /// Records whether each delete has found its key, and makes keys expire before the commit.

@@ -318,6 +318,7 @@ impl Run<'_> {
             | Command::ListSorted(_)
             | Command::Clear
             | Command::ClearDatabases(_)
+            | Command::DeleteList(_)
             | Command::GetAt { .. }
             | Command::History { .. }
             | Command::Rollback(_) => Err(Error::NotInTransaction { what: "" }),

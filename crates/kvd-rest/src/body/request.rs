@@ -56,6 +56,7 @@ pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequ
         | Command::History { .. }
         | Command::Rollback(_)
         | Command::Operation(_)
+        | Command::DeleteList(_)
         | Command::Clear
         | Command::ClearDatabases(_) => return Err(NoBatchForm),
     };

@@ -178,6 +178,11 @@ impl Session<'_> {
                     self.wrote(&delete.key, position);
                 }
             }
+            (Command::DeleteList(keys), Reply::MultiDeleted { deleted: 1.., .. }) => {
+                for key in keys.iter() {
+                    self.wrote(&key, position);
+                }
+            }
             (Command::Modify(modify), Reply::Modified { changed: true, .. }) => self.wrote(&modify.key, position),
             (Command::Operation(operation), Reply::Answered { changed: true, .. }) => {
                 for operand in operation.keys.iter().filter(|operand| operand.is_written) {
