@@ -222,6 +222,12 @@ impl Parser {
         self.arguments.len()
     }
 
+    /// Returns the command name of the current request, once it has arrived. The complete requests must have been taken.
+    pub fn name<'i>(&self, input: &'i [u8]) -> Option<&'i [u8]> {
+        let Argument::Here(range) = self.arguments.first()? else { return None };
+        input.get(range.clone())
+    }
+
     /// Returns the memory of the list of arguments.
     pub fn list_bytes(&self) -> usize {
         self.arguments.capacity() * size_of::<Argument>()

@@ -233,3 +233,50 @@ fn a_member_replays_large_entries_within_its_memory_bound() {
         assert_eq!(connection.run_line(&format!("GETRANGE key{key} -1 -1")), r#""n""#);
     }
 }
+
+/// Sets small values for `keys`, and then larger values until the store is full.
+fn fill_store(connection: &mut RespConnection, keys: &[String]) {
+    let ok = RespReply::Simple("OK".into());
+    let value = "v".repeat(100);
+    for keys in keys.chunks(1_000) {
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
+        assert_eq!(connection.command(&Vec::from_iter(["MSET"].into_iter().chain(pairs))), ok);
+    }
+
+    let padding = "v".repeat(10_000);
+    let mut replies = (0..).map(|number| connection.command(&["SET", &format!("padding:{number}"), &padding]));
+    let refusal = replies.find(|reply| *reply != ok).unwrap();
+    assert!(refusal.to_string().contains("OOM"), "{refusal}");
+}
+
+#[test]
+fn a_full_store_deletes_150_000_keys_within_its_memory_bound() {
+    const BOUND_BYTES: u64 = (64 << 20) * 115 / 100 + (64 << 20);
+    const RELEASE_CODE_BYTES: u64 = 24 << 20;
+    let keys = Vec::from_iter((0..150_000).map(|number| format!("key:{number:012}")));
+
+    for (name, is_in_multi) in [("DEL", false), ("unlink", true)] {
+        let mut server = Server::start_with(&["--max-memory", "64MiB"]);
+        let mut connection = connect(&server);
+        fill_store(&mut connection, &keys);
+        let RespReply::Integer(stored) = connection.command(&["DBSIZE"]) else { panic!("DBSIZE returns a number") };
+
+        let request = Vec::from_iter([name].into_iter().chain(keys.iter().map(String::as_str)));
+        if is_in_multi {
+            assert_eq!(connection.run_line("MULTI"), "OK");
+            assert_eq!(connection.command(&request).to_string(), "QUEUED");
+            assert_eq!(connection.run_line("EXEC"), "[(integer) 150000]");
+        } else {
+            assert_eq!(connection.command(&request), RespReply::Integer(150_000));
+        }
+
+        // Like the server, count no more code than a release has.
+        let excess_code_bytes = process_bytes(&server, "RssFile:").saturating_sub(RELEASE_CODE_BYTES);
+        let peak_bytes = process_bytes(&server, "VmHWM:") - excess_code_bytes;
+        assert!(peak_bytes <= BOUND_BYTES, "{name} used {} MiB", peak_bytes >> 20);
+
+        assert!(server.stop().success());
+        server.restart();
+        assert_eq!(connect(&server).command(&["DBSIZE"]), RespReply::Integer(stored - 150_000));
+    }
+}

@@ -319,7 +319,12 @@ impl<'r> Pipeline<'r> {
         self.stopwatch.lap(session, index);
         session.settle();
 
-        let planned = planning::plan_large(spec, requests, index, session.database).await;
+        let is_long_delete = planning::is_long_delete(spec, &requests.get(index));
+        let planned = if is_long_delete && session.store.is_some_and(Store::has_keys) {
+            planning::plan_delete(spec, requests, index, session.database).await.map(Some)
+        } else {
+            planning::plan_large(spec, requests, index, session.database).await
+        };
         self.stopwatch.planned_large = planned.is_ok().then_some(index);
         match planned {
             Ok(Some((commands, format))) => {

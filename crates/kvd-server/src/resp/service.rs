@@ -39,7 +39,7 @@ pub(crate) struct Service {
 pub(super) struct IoBuffers {
     /// Received bytes that have not been parsed yet.
     pub(super) input: BytesMut,
-    /// The parsed requests. They are shared only while a blocking thread plans one of them.
+    /// The parsed requests. They are shared only while a blocking thread plans or executes one of them.
     pub(super) requests: Arc<Requests>,
     pub(super) output: Output,
     /// The most space that a read has reserved in `input`.

@@ -196,6 +196,21 @@ async fn exec_large(
     specs: Vec<&'static CommandSpec>,
     checks: Vec<Check<'static>>,
 ) -> Result<(), RespError> {
+    // A long DEL on its own runs as an ordinary command, which needs much less memory than a transaction.
+    if let ([spec], []) = (&specs[..], &checks[..])
+        && planning::is_long_delete(spec, &requests.get(0))
+        && requests.arguments() <= session.server.config.resp_limits.transaction_ops_max
+    {
+        let plan = async |session: &mut Session<'_>| planning::plan_delete(spec, &requests, 0, session.database).await;
+        let (commands, format) = session.wait(plan).await?;
+        drop(requests);
+
+        let mut planned = Planned::with_capacity(1);
+        planned.add_commands(session, commands, format, identity)?;
+        commit(session, planned, checks, Runnable::Long).await;
+        return Ok(());
+    }
+
     let planned =
         session.wait(async |session| plan_in_pieces(session, &specs, &requests, Some(&requests)).await).await?;
     let runnable = planned.runnable(&requests, &checks);
@@ -319,8 +334,8 @@ async fn commit<'c>(
 ) {
     let request_count = planned.formats.len() + planned.others.len();
     let encoder = planned.take_encoder(session);
-    let command = if let [Command::ClearDatabases(databases)] = planned.commands[..] {
-        Command::ClearDatabases(databases)
+    let command = if let [Command::ClearDatabases(_) | Command::DeleteList(_)] = planned.commands[..] {
+        planned.commands.remove(0)
     } else {
         let commands = std::mem::take(&mut planned.commands);
         let encoder = encoder.clone().map(|encoder| encoder as _);
@@ -343,7 +358,7 @@ async fn commit<'c>(
     session.begin_response(position);
     let mut replies = match result {
         Ok(Reply::Transaction { replies, .. }) => replies.into_iter(),
-        Ok(cleared) => vec![Ok(cleared)].into_iter(),
+        Ok(reply) => vec![Ok(reply)].into_iter(),
         Err(Error::PreconditionFailed { .. }) => return session.output.null_array(),
         Err(error) => return session.output.error(&refusal(&error)),
     };

@@ -6,12 +6,14 @@ use std::ops::Range;
 use bytes::BytesMut;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError, Requests};
+use kvd_store::blocking::MANY_ITEMS;
 use kvd_store::{NoRoom, SMALL_BYTES, Store, TURN_BYTES_MAX};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 
 use super::Connection;
 use super::output::Meanwhile;
 use crate::net::closings::Reason;
+use crate::resp::planning;
 use crate::resp::service::{IoBuffers, READ_BYTES, SHORT_READ_BYTES};
 
 /// The bytes of a request that do not count against `limits.inbound_bytes_max`. They leave space for the framing around a
@@ -97,7 +99,7 @@ impl Connection<'_> {
     async fn reserve_next_read(&mut self, parser: &Parser, buffers: &IoBuffers) -> Result<(), NoRoom> {
         // A request runs with a copy of its short arguments.
         let short_bytes = buffers.input.len() + self.read_bytes();
-        let mut bytes = 2 * short_bytes + parser.arguments() * PLANNED_ARGUMENT_BYTES + parser.list_bytes();
+        let mut bytes = 2 * short_bytes + self.plan_bytes(parser, &buffers.input) + parser.list_bytes();
         if bytes > STEP_BYTES {
             bytes = bytes.next_multiple_of(STEP_BYTES);
         }
@@ -110,6 +112,17 @@ impl Connection<'_> {
         memory.buffers.reserve_beyond(used_bytes, bytes + 2 * transaction_bytes).await?;
         memory.input_bytes = bytes + transaction_bytes;
         Ok(())
+    }
+
+    /// Returns the memory for the plan of the request that is arriving, apart from the bytes of its arguments.
+    fn plan_bytes(&self, parser: &Parser, input: &[u8]) -> usize {
+        // The plan of a long DEL shares its keys with the request. A member cannot rely on that, because it plans the request as
+        // usual if it is not the leader.
+        let shares_keys = parser.arguments() > MANY_ITEMS
+            && parser.name(input).is_some_and(planning::is_delete)
+            && self.session.queue.is_none()
+            && self.session.store.is_some_and(|store| store.has_keys() && !store.confirms_reads());
+        PLANNED_ARGUMENT_BYTES * if shares_keys { MANY_ITEMS } else { parser.arguments() }
     }
 
     /// Records the memory of the parsed requests. They keep what was reserved while they arrived.
