@@ -1,6 +1,6 @@
 # Benchmarks and size budgets. A benchmark's rule has its description after `#:`, which only `make bench-list` shows.
 
-.PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-scaling bench-listing bench-aims \
+.PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-shapes bench-scaling bench-listing bench-aims \
 	bench-instructions bench-tls bench-eviction bench-backups bench-mirror bench-redis-mirror bench-failover bench-cluster \
 	bench-partitions bench-isolation bench-unpipelined bench-chart kvd-bench
 
@@ -61,6 +61,9 @@ bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or 
 
 bench-collections: $(RELEASE_BUILD) #: Compare collections and large strings with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
+
+bench-shapes: $(RELEASE_BUILD) #: Compare the memory of small collections with Valkey (ONLY=typical,sizes); takes 10 minutes
+	$(call benchmark,shapes) $(bench_peers) $(bench_only)
 
 bench-scaling: has-memcached kvd-bench $(RELEASE_BUILD) #: Compare 1, 2, 4 .. N workers with Valkey, Redis and memcached; takes 5 minutes
 	$(call benchmark,scaling) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only)
