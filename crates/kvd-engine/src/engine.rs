@@ -119,7 +119,7 @@ impl Engine {
         self.0.sequencer.clocks.are_outdated()
     }
 
-    /// Returns whether any key was ever given an expiry. If not, frequent ticks are unnecessary.
+    /// Returns whether any key was ever given an expiry.
     pub fn has_expiries(&self) -> bool {
         self.0.indexes().any(Index::has_expiries)
     }

@@ -24,7 +24,7 @@ use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
 use crate::databases::InUse;
 use crate::durability::journal::Journal;
-use crate::index::{Earliest, Hashed, HistoryLimits, Index, ReadPoints, SegmentLimits};
+use crate::index::{Earliest, ExpiryAlarm, Hashed, HistoryLimits, Index, ReadPoints, SegmentLimits};
 use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
 use crate::memory::heap::Heap;
@@ -103,6 +103,7 @@ pub(crate) struct EngineState {
     /// A revision and the bound of all its expiries, cached until the next sweep. It is a standard mutex even in model checker
     /// builds, because it synchronizes no other data.
     next_expiry: Mutex<Option<(Revision, Earliest)>>,
+    pub(crate) expiry_alarm: Arc<ExpiryAlarm>,
     pub(crate) registry: Registry,
     /// The number of workers created so far. It is a standard atomic even in model checker builds, because it synchronizes no
     /// other data.
@@ -239,10 +240,11 @@ impl Engine {
     fn with(config: Config, to_load: Option<u64>) -> Engine {
         let segment_limits =
             SegmentLimits { buckets_max: config.segment_buckets_max, spreads_few_keys: config.spreads_few_keys };
+        let expiry_alarm = Arc::new(ExpiryAlarm::new());
         let indexes = std::array::from_fn(|number| {
             let database = Database::new(number as u8).expect("there is an index for each database");
             let to_load = to_load.map(|keys| if database == Database::ZERO { keys } else { 0 });
-            Index::new(database, segment_limits, config.hash_key, to_load)
+            Index::new(database, segment_limits, config.hash_key, to_load, Arc::clone(&expiry_alarm))
         });
         // The stores of a pool must evict for each other's writes.
         let is_eviction_paused =
@@ -284,6 +286,7 @@ impl Engine {
             history_time_ms: atomic::AtomicU64::new(0),
             sweep_from: Mutex::default(),
             next_expiry: Mutex::default(),
+            expiry_alarm,
             registry: Registry::default(),
             workers: atomic::AtomicUsize::new(0),
             closed: AtomicBool::new(false),

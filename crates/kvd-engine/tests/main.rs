@@ -11,6 +11,7 @@ mod discard;
 mod durable;
 mod eviction;
 mod expiry;
+mod expiry_alarm;
 mod flooding;
 mod histories;
 mod history;

@@ -247,7 +247,8 @@ pub(crate) fn is_read(command: &Command<'_>) -> bool {
 /// and a time that has just passed would appear to be in the future.
 #[inline]
 pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
-    let counts = |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && *ttl == Ttl::Default;
+    let counts =
+        |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && matches!(ttl, Ttl::Default | Ttl::Keep);
     match command {
         Command::Set(set) => counts(&set.ttl),
         Command::MultiSet { sets } => sets.iter().any(|set| counts(&set.ttl)),

@@ -160,3 +160,40 @@ fn absolute_expiry_is_exact_after_a_slow_startup() {
     );
     assert_eq!(number(&mut redis, "PEXPIRETIME k"), at_ms);
 }
+
+#[test]
+fn ttls_are_exact_while_no_expiry_is_near() {
+    const TTL_MS: i64 = 3_600_000;
+    /// A response may ignore one step of the store's time, and both sides round to milliseconds.
+    const TOLERANCE_MS: i64 = 6;
+    let server = Server::start_with(&["--in-memory", "--set", "expiry.default_ttl=1h"]);
+    let mut redis = RespConnection::open(server.resp_address());
+    let mut rest = RawConnection::open(server.address());
+    redis.run_line("HSET k f v");
+
+    for (write, read) in [
+        ("SET a v PX 3600000", "PTTL a"),
+        ("SET b v PX 3600000", "GET /v1/keys/b"),
+        ("SET new v KEEPTTL", "PTTL new"),
+        ("HPEXPIRE k 3600000 FIELDS 1 f", "HPTTL k FIELDS 1 f"),
+    ] {
+        let before_write = Instant::now();
+        redis.run_line(write);
+        let after_write = Instant::now();
+
+        while after_write.elapsed() < Duration::from_millis(150) {
+            let passed_ms_min = after_write.elapsed().as_millis() as i64;
+            let reply = if read.starts_with("GET") {
+                rest.send(format!("{read} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+                rest.read_response().header("kvd-ttl").unwrap().to_owned()
+            } else {
+                redis.run_line(read)
+            };
+            let passed_ms_max = before_write.elapsed().as_millis() as i64;
+
+            let passed_ms = TTL_MS - reply.trim_matches(|c: char| !c.is_ascii_digit()).parse::<i64>().unwrap();
+            let expected = passed_ms_min - TOLERANCE_MS..=passed_ms_max + TOLERANCE_MS;
+            assert!(expected.contains(&passed_ms), "{read}: {passed_ms} ms have passed, expected {expected:?}");
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! A lower bound on the expiry times in a segment, which lets the expiry sweep skip the segment.
+//! A lower bound on expiry times. That of a segment lets the expiry sweep skip the segment.
 
 use kvd_types::{Expiry, Now};
 
@@ -16,13 +16,34 @@ impl Earliest {
         Earliest { elapsed: AtomicU64::new(u64::MAX), wall: AtomicU64::new(u64::MAX) }
     }
 
-    /// Lowers the bound to include `expiry`.
-    pub(super) fn lower(&self, expiry: Expiry) {
-        let (bound, at_ms) = match expiry {
+    /// Returns the bound for the clock of `expiry`, and the expiry's time on that clock.
+    #[inline]
+    fn select(&self, expiry: Expiry) -> (&AtomicU64, u64) {
+        match expiry {
             Expiry::Elapsed(at_ms) => (&self.elapsed, at_ms),
             Expiry::Wall(at_ms) => (&self.wall, at_ms),
-        };
-        bound.fetch_min(at_ms, Ordering::AcqRel); // AcqRel: pairs with the exchange in `reset`
+        }
+    }
+
+    /// Lowers the bound to include `expiry`.
+    pub(super) fn lower(&self, expiry: Expiry) {
+        let (bound, at_ms) = self.select(expiry);
+        // SeqCst: pairs with the exchange in `reset`, and with the fence in `ExpiryAlarm::renew`.
+        bound.fetch_min(at_ms, Ordering::SeqCst);
+    }
+
+    /// Returns whether the bound is no later than `expiry`.
+    #[inline]
+    pub(super) fn includes(&self, expiry: Expiry) -> bool {
+        let (bound, at_ms) = self.select(expiry);
+        bound.load(Ordering::SeqCst) <= at_ms // SeqCst: pairs with the fence in `ExpiryAlarm::renew`
+    }
+
+    /// Returns the time from `now` until a key may expire.
+    pub(super) fn left_ms(&self, now: Now) -> u64 {
+        // Relaxed: the lock of `ExpiryAlarm` orders both loads with `lower`.
+        let [elapsed_ms, wall_ms] = [&self.elapsed, &self.wall].map(|bound| bound.load(Ordering::Relaxed));
+        now.left_ms(Expiry::Elapsed(elapsed_ms)).min(now.left_ms(Expiry::Wall(wall_ms)))
     }
 
     /// Lowers the bound to include the expiry of a record's key and of its fields.

@@ -18,6 +18,7 @@ mod clear;
 mod collection_tail;
 mod discard;
 mod earliest;
+mod expiry_alarm;
 mod hash;
 mod history;
 mod ordered;
@@ -36,9 +37,12 @@ mod target;
 mod version;
 mod word;
 
+use std::sync::Arc;
+
 use bucket::Bucket;
 pub(crate) use collection_tail::sweep_time;
 pub(crate) use earliest::Earliest;
+pub(crate) use expiry_alarm::ExpiryAlarm;
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -74,6 +78,8 @@ pub(crate) struct Index {
     limits: SegmentLimits,
     /// Whether any key was ever given an expiry. If not, the sweep has nothing to do.
     expires: AtomicBool,
+    /// Shared by the store's indexes.
+    expiry_alarm: Arc<ExpiryAlarm>,
     /// Held shared while a segment's expiry bound is recomputed, because the bound is too high meanwhile. It is a standard lock
     /// even in model checker builds, which never take it exclusively.
     recomputing: Padded<std::sync::RwLock<()>>,
@@ -97,7 +103,13 @@ pub(crate) struct Lookup<'g> {
 impl Index {
     /// Creates an empty index. With `to_load`, it stays sized for that many keys until
     /// [`end_loading`](Index::end_loading).
-    pub(crate) fn new(database: Database, limits: SegmentLimits, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
+    pub(crate) fn new(
+        database: Database,
+        limits: SegmentLimits,
+        hash_key: [u64; 2],
+        to_load: Option<u64>,
+        expiry_alarm: Arc<ExpiryAlarm>,
+    ) -> Index {
         let root = to_load.map_or_else(|| Root::new(limits, false), |keys| Root::to_load(limits, keys));
         Index {
             database,
@@ -107,6 +119,7 @@ impl Index {
             hashing: Hashing::new([hash_key[0], hash_key[1] ^ u64::from(database.number())]),
             limits,
             expires: AtomicBool::new(false),
+            expiry_alarm,
             recomputing: Padded::default(),
             rekeyed: AtomicU64::new(0),
             pruned_at: AtomicU64::new(u64::MAX),

@@ -256,6 +256,7 @@ impl<'g> Target<'g> {
 
         if let Some(expiry) = expiry {
             header.earliest.lower(expiry);
+            index.expiry_alarm.note(expiry);
             // Avoid needless writes, because every lookup loads this flag's cache line.
             if !index.has_expiries() {
                 index.expires.store(true, Ordering::Relaxed); // Relaxed: a later expiry sweep will see the flag

@@ -224,7 +224,7 @@ fn write_head(store: &Store, found: Found<'_>, len: usize, heads: &HeadWriter, o
     let value = Value {
         revision: found.revision(),
         len,
-        ttl_ms: found.expiry().map(|expiry| store.command_time().left_ms(expiry)),
+        ttl_ms: found.expiry().map(|expiry| store.now().left_ms(expiry)),
         content_type: found.content_type(),
     };
     heads.value(&value, output);

@@ -2,6 +2,8 @@
 //! that worker threads have deferred.
 
 use std::sync::Arc;
+use std::task::{Wake, Waker};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Engine, Worker};
@@ -15,9 +17,6 @@ use super::storage::Storage;
 
 /// The interval between maintenance passes.
 pub(super) const PERIOD: Duration = Duration::from_millis(100);
-
-/// The interval between clock updates while TTLs are in use.
-const TICK: Duration = Duration::from_millis(STEP_MS);
 
 /// The smallest system clock jump that is logged.
 const CLOCK_JUMP_LOG_MS: u64 = 1_000;
@@ -35,13 +34,22 @@ const LIST_IDLE: Duration = Duration::from_secs(10);
 
 pub(super) fn run(storage: &Arc<Storage>, stop: &Stop) -> anyhow::Result<()> {
     storage.clock.register_ticker();
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut maintenance = Maintenance::new(storage);
     loop {
         // Run maintenance in short slices, because the store's clock does not advance during a slice.
         let wait = if maintenance.pass() { Duration::ZERO } else { PERIOD };
-        if !pause(&storage.engine, &storage.clock, stop, wait) {
+        if !pause(&storage.engine, &storage.clock, &waker, stop, wait) {
             return Ok(());
         }
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 
@@ -125,11 +133,16 @@ impl Maintenance {
             }
         }
         storage.set_expiry_lag_ms(lag_ms);
+
+        // The search visits every segment, and is pointless while keys keep expiring.
+        if lag_ms == 0 && !storage.clock.is_shared {
+            engine.renew_expiry_alarm(&mut self.worker);
+        }
     }
 }
 
-/// Sleeps for `wait` while keeping the store's clock up to date. Returns `false` if the thread must stop.
-fn pause(engine: &Engine, clock: &Clock, stop: &Stop, wait: Duration) -> bool {
+/// Sleeps for `wait` and updates the store's clock whenever a key expires. Returns `false` if the thread must stop.
+fn pause(engine: &Engine, clock: &Clock, waker: &Waker, stop: &Stop, wait: Duration) -> bool {
     let until = Instant::now() + wait;
     loop {
         if stop.is_set() {
@@ -141,10 +154,22 @@ fn pause(engine: &Engine, clock: &Clock, stop: &Stop, wait: Duration) -> bool {
             return true;
         }
 
-        // In a cluster, the leader's proposer advances the clock.
-        let uses_ttl = !clock.is_shared && (clock.is_needed() || engine.has_expiries());
-        std::thread::park_timeout(if uses_ttl { remaining.min(TICK) } else { remaining });
+        thread::park_timeout(until_next_tick(engine, clock, waker, remaining));
     }
+}
+
+/// Returns how long the store's clock may stand still, at most `limit`. A write that shortens this time wakes `waker`.
+fn until_next_tick(engine: &Engine, clock: &Clock, waker: &Waker, limit: Duration) -> Duration {
+    // In a cluster, the leader's proposer advances the clock.
+    if clock.is_shared {
+        return limit;
+    }
+
+    // The store's own time stands still during a last attempt.
+    let now = Now { elapsed_ms: clock.elapsed_ms(), ..engine.now() };
+    let sleep_ms_max = if clock.must_keep_ticking() { 0 } else { limit.as_millis() as u64 + 1 };
+    let sleep_ms = engine.set_expiry_alarm(waker, now, sleep_ms_max);
+    Duration::from_millis(sleep_ms.max(STEP_MS)).min(limit)
 }
 
 /// The system clock's offset from elapsed time when a jump was last logged, in milliseconds.

@@ -2,7 +2,7 @@
 //! clock, which can jump. This module decides how often the store's time is updated. The engine handles expiry.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const SIMULTANEOUS_WITHIN: Duration = Duration::from_micros(500);
 /// The maximum number of attempts to read both clocks simultaneously. A busy machine may preempt any attempt.
 const TRIES: usize = 5;
 
-/// The interval between updates of the store's time while TTLs are in use.
+/// The interval between updates of the store's time while keys expire or long work runs.
 pub(crate) const STEP_MS: u64 = 4;
 
 /// The smallest clock difference that is logged.
@@ -29,24 +29,27 @@ pub struct Clock {
     /// The system time at the starting point, in milliseconds since 1970.
     pub(crate) start_ms: u64,
     start_boot_time: Duration,
-    /// Set once a command uses a TTL. From then on the store's time is updated frequently.
-    is_needed: AtomicBool,
-    /// The thread that updates the store's time. It is woken when `is_needed` is first set.
+    /// The number of [`Ticking`] guards.
+    guards: AtomicUsize,
+    /// The thread that updates the store's time.
     ticker: OnceLock<Thread>,
     /// Whether the store uses the cluster's time, which arrives with replicated commits.
     pub(crate) is_shared: bool,
 }
 
+/// A guard that has the store's time updated every [`STEP_MS`], even if no expiry is near.
+pub(crate) struct Ticking<'c>(&'c Clock);
+
+impl Drop for Ticking<'_> {
+    fn drop(&mut self) {
+        self.0.guards.fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale count only causes another tick
+    }
+}
+
 impl Clock {
     pub fn start() -> Clock {
         let (start_boot_time, start_ms) = read_both_clocks();
-        Clock {
-            start_ms,
-            start_boot_time,
-            is_needed: AtomicBool::new(false),
-            ticker: OnceLock::new(),
-            is_shared: false,
-        }
+        Clock { start_ms, start_boot_time, guards: AtomicUsize::new(0), ticker: OnceLock::new(), is_shared: false }
     }
 
     /// Converts this into a cluster member's clock, which measures time but does not update the store.
@@ -67,22 +70,21 @@ impl Clock {
         }
     }
 
-    /// Updates the store's time before a command that uses a TTL, and turns on frequent updates.
-    pub(crate) fn tick_for_ttl(&self, engine: &Engine) {
-        self.tick(engine);
-        // AcqRel: pairs with the load in `is_needed`, so the woken thread sees the flag. Loading first avoids a write
-        // to a shared cache line.
-        if !self.is_needed()
-            && !self.is_needed.swap(true, Ordering::AcqRel)
+    /// Keeps the store's time current for work on a blocking thread, which can evaluate a TTL long after it has started.
+    pub(crate) fn keep_ticking(&self) -> Ticking<'_> {
+        // Relaxed: `unpark` publishes the count to the woken thread.
+        if self.guards.fetch_add(1, Ordering::Relaxed) == 0
+            && !self.is_shared
             && let Some(ticker) = self.ticker.get()
         {
             ticker.unpark();
         }
+        Ticking(self)
     }
 
-    /// Returns whether any command has used a TTL.
-    pub(crate) fn is_needed(&self) -> bool {
-        self.is_needed.load(Ordering::Acquire) // Acquire: pairs with the swap in `tick_for_ttl`
+    /// Returns whether a [`Ticking`] guard exists.
+    pub(crate) fn must_keep_ticking(&self) -> bool {
+        self.guards.load(Ordering::Relaxed) > 0 // Relaxed: `keep_ticking` unparks the caller after a change from 0
     }
 
     /// Registers the current thread as the one that updates the store's time.

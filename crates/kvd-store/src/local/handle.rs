@@ -175,10 +175,11 @@ impl Local {
             };
         }
 
-        let engine = self.engine().clone();
+        let storage = Arc::clone(&self.storage);
         let running = blocking::run(move |_| {
             let _permit = permit;
-            work(&engine, &mut engine.worker())
+            let _ticking = storage.clock.keep_ticking();
+            work(&storage.engine, &mut storage.engine.worker())
         });
         running.await
     }
@@ -215,6 +216,7 @@ impl Local {
         let limits = cx.limits.clone();
         let work = blocking::run_metered(move |awaited| {
             let _permit = permit;
+            let _ticking = storage.clock.keep_ticking();
             let mut worker = storage.engine.worker();
             worker.set_request_bytes(request_bytes);
             worker.scan_while(awaited);
@@ -243,11 +245,19 @@ impl Local {
 
     /// Commits an open transaction, or repeats the outcome if it was already committed.
     pub async fn commit(&self, key: TransactionKey) -> Result<Arc<Outcome>, StoreError> {
-        // TTLs set in the transaction count from the commit.
-        self.storage.clock.tick_for_ttl(self.engine());
         Ok(match self.storage.transactions.commit(key)? {
             Committing::Ended(outcome) => outcome,
-            Committing::Leased(lease) => self.run(lease.bytes() >= LONG_WORK_BYTES, lease.into_commit()).await??,
+            Committing::Leased(lease) => {
+                let is_long = lease.bytes() >= LONG_WORK_BYTES;
+                let storage = Arc::clone(&self.storage);
+                let mut commit = lease.into_commit();
+                let attempt = move |engine: &Engine, worker: &mut Worker| {
+                    // TTLs set in the transaction count from the commit.
+                    storage.tick();
+                    commit(engine, worker)
+                };
+                self.run(is_long, attempt).await??
+            }
         })
     }
 

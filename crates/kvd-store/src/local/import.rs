@@ -16,7 +16,8 @@ pub(crate) fn import_batch(
     request_bytes: usize,
     writer: &Writer,
 ) -> (Result<ImportAnswer, Error>, Position) {
-    // Update the clock first, because a store without TTLs updates it rarely.
+    // Update the clock first, because a store updates it rarely while no expiry is near.
+    let _ticking = storage.clock.keep_ticking();
     storage.tick();
     let engine = &storage.engine;
     let wall_ms = storage.engine.now().wall_ms();

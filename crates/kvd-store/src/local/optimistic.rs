@@ -4,7 +4,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use kvd_engine::{Abort, OptimisticTxn, Position, Scope, SuppliedKeys};
+use kvd_engine::{Abort, LastAttempt, OptimisticTxn, Position, Scope, SuppliedKeys};
 use kvd_types::{Command, Error, Reply};
 
 use super::storage::{Partition, Storage};
@@ -33,6 +33,13 @@ impl Optimistic {
         }
     }
 
+    /// Freezes the store at the current time for a last attempt. Returns `None` on a follower.
+    pub fn begin_last_attempt(&self) -> Option<LastAttempt> {
+        let _ticking = self.storage.clock.keep_ticking();
+        self.storage.tick();
+        self.transaction.begin_last_attempt()
+    }
+
     /// Executes a command. After an outer error, the caller must discard the run.
     pub fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         self.uses_ttl |= uses_ttl(command, self.storage.default_ttl_ms.is_some());
@@ -43,7 +50,7 @@ impl Optimistic {
     pub fn commit(&mut self, validates_reads: bool) -> Result<Position, Abort> {
         if self.uses_ttl {
             // A TTL counts from the time of the commit.
-            self.storage.clock.tick_for_ttl(&self.storage.engine);
+            self.storage.tick();
         }
         if validates_reads { self.transaction.commit_checked() } else { self.transaction.commit() }
     }

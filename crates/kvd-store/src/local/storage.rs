@@ -101,7 +101,7 @@ impl Storage {
     #[inline]
     pub(crate) fn tick_for(&self, commands: &[Command<'_>]) {
         if commands.iter().any(|command| uses_ttl(command, self.default_ttl_ms.is_some())) {
-            self.clock.tick_for_ttl(&self.engine);
+            self.tick();
         }
     }
 

@@ -55,7 +55,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "hpexpiretime" -5 [READ FAST] ONE Hash "7.4.0" "O(M log N) for M fields"
         "key FIELDS numfields field [field ...]" "Get the Unix time in milliseconds at which fields expire."
         Operation(expiry::hpexpiretime);
-    "hpttl" -5 [READ FAST] ONE Hash "7.4.0" "O(M log N) for M fields"
+    "hpttl" -5 [READ FAST USES_CLOCK] ONE Hash "7.4.0" "O(M log N) for M fields"
         "key FIELDS numfields field [field ...]" "Get the milliseconds until fields expire." Operation(expiry::hpttl);
     "hrandfield" -2 [READ] ONE Hash "6.2.0" "O(M log N) for M fields"
         "key [count [WITHVALUES]]" "Get random fields of a hash." Operation(read::hrandfield);
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "key field value" "Set a field unless it exists." Operation(write::hsetnx);
     "hstrlen" 3 [READ FAST] ONE Hash "3.2.0" "O(log N)"
         "key field" "Get the length of a field's value." Operation(read::hstrlen);
-    "httl" -5 [READ FAST] ONE Hash "7.4.0" "O(M log N) for M fields"
+    "httl" -5 [READ FAST USES_CLOCK] ONE Hash "7.4.0" "O(M log N) for M fields"
         "key FIELDS numfields field [field ...]" "Get the seconds until fields expire." Operation(expiry::httl);
     "hvals" 2 [READ] ONE Hash "2.0.0" "O(N)"
         "key" "List the values of a hash." Operation(read::hvals);
