@@ -11,6 +11,11 @@ pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Returns the system time since 1970, or 0 if it is earlier.
+pub(crate) fn system_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
 /// Returns the system time in milliseconds since 1970, or 0 if it is earlier.
 pub(crate) fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |wall| u64::try_from(wall.as_millis()).unwrap_or(u64::MAX))

@@ -197,3 +197,29 @@ fn ttls_are_exact_while_no_expiry_is_near() {
         }
     }
 }
+
+#[test]
+fn a_stream_id_does_not_precede_an_earlier_reply_to_time() {
+    const SCRIPT: &str = "local start = os.clock() while os.clock() < start + ARGV[1] do end \
+        return {redis.call('time'), redis.call('xadd', KEYS[1], '*', 'f', 'v')}";
+    let server = Server::start_with(&["--in-memory"]);
+    let mut redis = RespConnection::open(server.resp_address());
+
+    for round in 0..200 {
+        let key = format!("stream{round}");
+        let replies = match round % 4 {
+            0 => redis.run_line("TIME") + &redis.run_line(&format!("XADD {key} * f v")),
+            1 => {
+                let queued = ["MULTI", "TIME", &format!("XADD {key} * f v")].map(|line| redis.run_line(line));
+                assert_eq!(queued, ["OK", "QUEUED", "QUEUED"]);
+                redis.run_line("EXEC")
+            }
+            2 => redis.command(&["EVAL", SCRIPT, "1", &key, "0"]).to_string(),
+            _ => redis.command(&["EVAL", SCRIPT, "1", &key, "0.002"]).to_string(),
+        };
+
+        let numbers = Vec::from_iter(replies.split(|c: char| !c.is_ascii_digit()).flat_map(str::parse::<u64>));
+        let [seconds, microseconds, id_ms, 0] = numbers[..] else { panic!("{replies}") };
+        assert!(id_ms >= 1_000 * seconds + microseconds / 1_000, "round {round}: {replies}");
+    }
+}

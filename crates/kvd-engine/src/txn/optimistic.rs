@@ -201,6 +201,11 @@ impl OptimisticTxn {
         self.now
     }
 
+    /// Returns whether another worker's last attempt had frozen the transaction's time. It then cannot commit any write.
+    pub fn is_now_outdated(&self) -> bool {
+        self.is_now_outdated
+    }
+
     /// Fails with [`Deferral::Work`] if processing `bytes` bytes is too much for a brief transaction.
     pub fn check_work(&self, bytes: usize) -> Result<(), Abort> {
         if bytes > Scope::BRIEF_BYTES_MAX { self.check_long() } else { Ok(()) }

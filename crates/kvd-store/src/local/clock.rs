@@ -10,7 +10,7 @@ use kvd_engine::Engine;
 use kvd_platform::time_since_boot;
 use kvd_types::Now;
 
-use crate::util::wall_ms;
+use crate::util::system_time;
 
 /// Two clock readings within this interval count as simultaneous.
 const SIMULTANEOUS_WITHIN: Duration = Duration::from_micros(500);
@@ -28,6 +28,7 @@ pub(crate) const SKEW_WARNING_MS: u64 = 60_000;
 pub struct Clock {
     /// The system time at the starting point, in milliseconds since 1970.
     pub(crate) start_ms: u64,
+    /// The time since boot at which the millisecond `start_ms` began, so that both clocks change their millisecond together.
     start_boot_time: Duration,
     /// The number of [`Ticking`] guards.
     guards: AtomicUsize,
@@ -48,7 +49,9 @@ impl Drop for Ticking<'_> {
 
 impl Clock {
     pub fn start() -> Clock {
-        let (start_boot_time, start_ms) = read_both_clocks();
+        let (boot_time, system_time) = read_both_clocks();
+        let start_ms = whole_ms(system_time);
+        let start_boot_time = boot_time.saturating_sub(system_time - Duration::from_millis(start_ms));
         Clock { start_ms, start_boot_time, guards: AtomicUsize::new(0), ticker: OnceLock::new(), is_shared: false }
     }
 
@@ -87,29 +90,40 @@ impl Clock {
         self.guards.load(Ordering::Relaxed) > 0 // Relaxed: `keep_ticking` unparks the caller after a change from 0
     }
 
+    /// Returns the system time since 1970, but on a standalone server no later than the millisecond `now`. A stream ID that is
+    /// generated at `now` or later therefore does not precede the result.
+    pub(crate) fn system_time_within(&self, now: Now) -> Duration {
+        let end = Duration::from_millis(now.wall_ms()) + Duration::from_micros(999);
+        if self.is_shared { system_time() } else { system_time().min(end) }
+    }
+
     /// Registers the current thread as the one that updates the store's time.
     pub(crate) fn register_ticker(&self) {
         self.ticker.get_or_init(std::thread::current);
     }
 
     fn now(&self) -> Now {
-        let (boot_time, wall_ms) = read_both_clocks();
+        let (boot_time, system_time) = read_both_clocks();
+        let wall_ms = whole_ms(system_time);
         let elapsed_ms = self.elapsed_ms_at(boot_time);
         let offset_ms = i64::try_from(i128::from(wall_ms) - i128::from(elapsed_ms)).unwrap_or(i64::MAX);
         Now { elapsed_ms, offset_ms }
     }
 
     fn elapsed_ms_at(&self, boot_time: Duration) -> u64 {
-        let elapsed = boot_time.saturating_sub(self.start_boot_time).as_millis();
-        self.start_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+        self.start_ms.saturating_add(whole_ms(boot_time.saturating_sub(self.start_boot_time)))
     }
 }
 
-/// Reads both clocks as close together as possible. Returns the time since boot and the system time in milliseconds.
-fn read_both_clocks() -> (Duration, u64) {
-    let mut best = (Duration::MAX, (Duration::ZERO, 0));
+fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Reads both clocks as close together as possible. Returns the time since boot and the system time.
+fn read_both_clocks() -> (Duration, Duration) {
+    let mut best = (Duration::MAX, (Duration::ZERO, Duration::ZERO));
     for _ in 0..TRIES {
-        let read = (time_since_boot(), wall_ms());
+        let read = (time_since_boot(), system_time());
         let took = time_since_boot().saturating_sub(read.0);
         if took < best.0 {
             best = (took, read);
@@ -132,6 +146,7 @@ pub(crate) fn roughly(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::wall_ms;
 
     #[test]
     fn durations_use_the_largest_unit() {

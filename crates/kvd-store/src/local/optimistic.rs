@@ -3,6 +3,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_engine::{Abort, LastAttempt, OptimisticTxn, Position, Scope, SuppliedKeys};
 use kvd_types::{Command, Error, Reply};
@@ -44,6 +45,14 @@ impl Optimistic {
     pub fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         self.uses_ttl |= uses_ttl(command, self.storage.default_ttl_ms.is_some());
         self.transaction.execute(&self.storage.engine, command)
+    }
+
+    /// Returns the reply to TIME. On a standalone server, no stream ID that the run generates precedes it.
+    pub fn system_time(&self) -> Duration {
+        if self.transaction.is_now_outdated() {
+            return self.storage.system_time();
+        }
+        self.storage.clock.system_time_within(self.transaction.now())
     }
 
     /// Commits the run. `validates_reads` makes even a read-only run fail if a key that it read has changed.

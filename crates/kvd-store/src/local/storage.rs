@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use kvd_config::{Config, Memory};
 use kvd_engine::{Buffers, DiskBudget, Engine, Pause};
@@ -118,6 +119,13 @@ impl Storage {
         // the response to a write shows the full TTL that it set.
         let elapsed_ms = if self.engine.has_expiries() && !self.clock.is_shared { self.clock.elapsed_ms() } else { 0 };
         if elapsed_ms > now.elapsed_ms + STEP_MS { Now { elapsed_ms, ..now } } else { now }
+    }
+
+    /// Returns the reply to TIME.
+    pub(crate) fn system_time(&self) -> Duration {
+        self.tick();
+        // The store's own time stands still during a last attempt.
+        self.clock.system_time_within(Now { elapsed_ms: self.clock.elapsed_ms(), ..self.engine.now() })
     }
 
     /// Returns a warning if the system clock is well behind the time of the last stored write.

@@ -21,6 +21,7 @@ mod transactions;
 
 use std::rc::Rc;
 use std::slice;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_engine::{Engine, Found, Position, Worker};
@@ -270,6 +271,11 @@ impl Store {
     #[inline]
     pub fn now(&self) -> Now {
         self.local().storage.now()
+    }
+
+    /// Returns the reply to TIME. On a standalone server, no stream ID that is generated later precedes it.
+    pub fn system_time(&self) -> Duration {
+        self.local().storage.system_time()
     }
 
     /// Returns the time from which the latest commands counted their TTLs. It can be slightly older than [`Store::now`].

@@ -19,7 +19,7 @@ use crate::resp::access::access_of_action;
 use crate::resp::execute::{self, Runnable};
 use crate::resp::session::Session;
 use crate::resp::session::queue::{Queue, Watched};
-use crate::resp::{chunk, planning};
+use crate::resp::{chunk, info, planning};
 use crate::time_slice;
 
 /// The plans of a transaction's requests.
@@ -348,6 +348,12 @@ async fn commit<'c>(
         })
     };
 
+    // A TIME before a store command must not be later than the stream IDs that the command generates.
+    let is_early_time = |(position, other): &(usize, Other<'_>)| {
+        *position < planned.formats.len() && matches!(other, Other::Action(Action::Time, _))
+    };
+    let start_time = session.store.filter(|_| planned.others.iter().any(is_early_time)).map(Store::system_time);
+
     let publishes = planned.actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
     let long_run = session.long_run(publishes);
     let needs_values = |index| planned.ignores_values.get(index) != Some(&true);
@@ -387,6 +393,10 @@ async fn commit<'c>(
             start = end;
         }
 
+        if let Some(time) = start_time.filter(|_| other.is_some_and(is_early_time)) {
+            info::write_time(&mut session.output, time);
+            continue;
+        }
         match other {
             Some((_, Other::Action(action, _))) => {
                 Box::pin(server::answer_queued(session, action, &mut action_bytes)).await

@@ -69,7 +69,10 @@ impl Caller for Session<'_> {
     }
 
     fn time(&mut self) -> Duration {
-        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+        match self.store {
+            Some(store) => store.system_time(),
+            None => SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+        }
     }
 
     async fn stats(&self) -> Option<StatsAnswer> {

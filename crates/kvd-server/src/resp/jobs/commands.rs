@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::BufMut;
 use futures_util::FutureExt as _;
@@ -473,7 +473,7 @@ impl Caller for JobCaller<'_> {
     }
 
     fn time(&mut self) -> Duration {
-        *self.context.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+        *self.context.time.get_or_insert_with(|| self.context.transaction.system_time())
     }
 
     async fn stats(&self) -> Option<StatsAnswer> {
