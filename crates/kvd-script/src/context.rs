@@ -3,13 +3,14 @@
 //! mlua raises a Rust error as a userdata, but scripts expect strings and tables. A failing function therefore stores
 //! the real error value in `thrown`, and all code that catches errors passes them through [`Context::caught`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
 use crate::fault::{Fault, Outcome, raise};
 use crate::limits::Limits;
-use crate::run::Failure;
+use crate::run::{Failure, Host};
 
 pub(crate) const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The chunk name under which kvd's own Lua code appears in error messages.
@@ -32,9 +33,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Context> {
+    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<Context> {
         Ok(Context {
-            limits: Limits::new(lua, memory_bytes_max)?,
+            limits: Limits::new(lua, host, memory_bytes_max)?,
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),
             random: Cell::new(0),

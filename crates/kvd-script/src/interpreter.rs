@@ -140,7 +140,7 @@ struct State {
 impl State {
     fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<State> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let context = Rc::new(Context::new(&lua, memory_bytes_max)?);
+        let context = Rc::new(Context::new(&lua, Rc::clone(host), memory_bytes_max)?);
         let fields = Rc::new(Fields::new(&lua)?);
         let stock = |name: &str| lua.globals().raw_get::<Function>(name);
         let load = stock("load")?;

@@ -17,6 +17,7 @@
 //! function whose frame is large enough to cover those registers.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use mlua::{Error, Function, Lua};
 
 use crate::fault::{Fault, Outcome};
-use crate::run::Failure;
+use crate::run::{Failure, Host};
 
 /// The largest memory limit at which a Lua state is tuned for short runs with precise deadlines. A state with a higher
 /// limit is tuned for throughput.
@@ -48,6 +49,7 @@ const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * SLOT_BYTES;
 
 pub(crate) struct Limits {
     pub(crate) memory_bytes_max: usize,
+    host: Rc<RefCell<dyn Host>>,
     deadline: Cell<Instant>,
     stop: RefCell<Option<Arc<AtomicBool>>>,
     /// The number of steps until the next deadline check. It stays 0 once the run is aborted.
@@ -65,13 +67,14 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Limits> {
+    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<Limits> {
         lua.gc_stop();
         let padding = ",nil".repeat(245);
         let collector = format!("local gc = collectgarbage return function() gc('collect'{padding}) end");
         Ok(Limits {
             collector: lua.load(collector).call(())?,
             memory_bytes_max,
+            host,
             deadline: Cell::new(Instant::now()),
             stop: RefCell::new(None),
             steps_left: Cell::new(usize::MAX),
@@ -155,8 +158,13 @@ impl Limits {
         if self.stop.borrow().as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed)) {
             return Err(self.abort(Failure::Stopped));
         }
-        if Instant::now() >= self.deadline.get() {
-            return Err(self.abort(Failure::Time));
+        let now = Instant::now();
+        if now >= self.deadline.get() {
+            let extra_time = self.host.borrow().extra_time();
+            if extra_time.is_zero() {
+                return Err(self.abort(Failure::Time));
+            }
+            self.deadline.set(now + extra_time);
         }
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The error with which the host aborts a run. Scripts cannot catch it with `pcall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,9 @@ pub trait Host {
 
     /// Logs a message from `redis.log`. Levels range from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
+
+    /// Returns how much longer a run may continue, now that its deadline has passed. Zero ends the run.
+    fn extra_time(&self) -> Duration;
 }
 
 /// The input and the limits of one run.
@@ -31,8 +34,8 @@ pub struct Run<'a> {
     pub is_resp3: bool,
     /// The seed of `math.random`.
     pub seed: u64,
-    /// The time at which the run fails with [`Failure::Time`]. It is extended by any time spent creating a Lua state, and
-    /// by a few milliseconds if a long script must be compiled.
+    /// The time at which the run fails with [`Failure::Time`], unless the host grants [extra time](Host::extra_time). It is
+    /// extended by any time spent creating a Lua state, and by a few milliseconds if a long script must be compiled.
     pub deadline: Instant,
     /// A flag that another thread sets to abort the run with [`Failure::Stopped`].
     pub stop: Option<Arc<AtomicBool>>,

@@ -224,3 +224,17 @@ fn garbage_collection_preserves_registers_of_a_large_frame() {
     );
     assert_eq!(Harness::new(SMALL).show(&script), ":80200");
 }
+
+#[test]
+fn a_run_continues_for_the_extra_time_that_the_host_grants() {
+    const LOOP: &str = "for i = 1, 100000 do end return 1";
+    let mut harness = Harness::new(SMALL);
+    assert_eq!(harness.show(LOOP), ":1");
+
+    harness.time = Duration::ZERO;
+    assert_eq!(harness.run(LOOP, &[]), Err(Failure::Time));
+    harness.host.borrow().extra_time.set(Duration::from_secs(600));
+    assert_eq!(harness.show(LOOP), ":1");
+    harness.host.borrow().extra_time.set(Duration::from_millis(1));
+    assert_eq!(harness.run("while true do end", &[]), Err(Failure::Time));
+}

@@ -1,6 +1,6 @@
 //! A test harness: an interpreter with a mock host that supports a few commands and stores no data.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +15,8 @@ pub(crate) const LARGE: usize = 16 << 20;
 pub(crate) struct Recorder {
     /// The commands and log lines that the script has produced.
     pub(crate) seen: Vec<String>,
+    /// The extra time that the host grants once.
+    pub(crate) extra_time: Cell<Duration>,
     stop: Arc<AtomicBool>,
 }
 
@@ -47,6 +49,10 @@ impl Host for Recorder {
     fn log(&mut self, level: u8, text: &[u8]) {
         self.seen.push(format!("log {level} {}", text.escape_ascii()));
     }
+
+    fn extra_time(&self) -> Duration {
+        self.extra_time.take()
+    }
 }
 
 pub(crate) struct Harness {
@@ -74,7 +80,8 @@ impl Harness {
 
     pub(crate) fn run(&mut self, text: impl AsRef<[u8]>, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
         let script = Script::new(text.as_ref()).map_err(Failure::Error)?;
-        self.host.take();
+        let extra_time = self.host.take().extra_time;
+        self.host.borrow_mut().extra_time = extra_time;
         let run = Run {
             keys: &[b"key"],
             arguments,

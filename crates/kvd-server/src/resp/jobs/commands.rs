@@ -23,6 +23,7 @@ use kvd_store::{Access, Backend, Optimistic, Principal, Published, RespBatch, SM
 use kvd_types::{Command, Database, Deferral, Error, Key, Reply};
 use tracing::{debug, info, warn};
 
+use super::deadline::Deadline;
 use super::memory::LuaMemory;
 use super::types::{ClientContext, Job, Question, Stop};
 use crate::contention::{FEW_LANES, Lanes};
@@ -53,7 +54,7 @@ pub(crate) fn plan<'r>(request: &Request<'r>) -> Result<(&'static CommandSpec, P
 
 /// The deadline, the cancellation flag and the Lua memory of a run.
 pub(crate) struct Limit {
-    pub(crate) deadline: Instant,
+    pub(crate) deadline: Deadline,
     /// Cancels a run on a blocking thread. `None` on a worker thread.
     pub(crate) stop: Option<Arc<AtomicBool>>,
     /// `None` on a worker thread.
@@ -68,7 +69,7 @@ impl Limit {
     pub(crate) fn check(&self) -> Result<(), Stop> {
         // Relaxed is enough, because the flag publishes no other data.
         let is_stopped = self.stop.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed));
-        if is_stopped || Instant::now() >= self.deadline { Err(Stop::Time) } else { Ok(()) }
+        if is_stopped || self.deadline.has_passed() { Err(Stop::Time) } else { Ok(()) }
     }
 }
 
@@ -132,7 +133,7 @@ impl Context {
                 claims: None,
                 questions: None,
             },
-            limit: Limit { deadline: Instant::now(), stop: None, lua_memory: None },
+            limit: Limit { deadline: Deadline::at(Instant::now()), stop: None, lua_memory: None },
             messages: Vec::new(),
             messages_bytes: 0,
             is_read_only: false,
@@ -150,7 +151,7 @@ impl Context {
     /// Starts a run. Returns whether the job's preconditions hold.
     pub(crate) fn begin(&mut self, job: &Job<'_>, client: ClientContext) -> Result<bool, Stop> {
         self.client = client;
-        self.limit.deadline = job.deadline;
+        self.limit.deadline = job.deadline.clone();
         self.transaction.begin(self.limit.scope(), job.supplied.as_deref())?;
         job.checks.iter().try_fold(true, |all, check| Ok(all && self.transaction.holds(check)?))
     }
@@ -506,6 +507,10 @@ impl Caller for JobCaller<'_> {
 }
 
 impl Host for Context {
+    fn extra_time(&self) -> Duration {
+        self.limit.deadline.extend()
+    }
+
     fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt> {
         let mut buffers = self.call.take().unwrap_or_default();
         let (requests, output) = &mut *buffers;

@@ -6,6 +6,7 @@
 //! the lanes of its keys, and then makes a [last attempt](kvd_engine::LastAttempt). Each conflict restarts its time limit.
 
 pub(super) mod commands;
+mod deadline;
 mod memory;
 mod permits;
 pub(super) mod runner;
@@ -26,6 +27,7 @@ use kvd_types::{Check, Deferral, Error};
 use tokio::time::timeout;
 
 pub(crate) use self::commands::plan;
+use self::deadline::Deadline;
 use self::memory::LuaMemory;
 use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
@@ -33,11 +35,11 @@ use super::shared::Shared;
 use crate::contention::{Lanes, Priority};
 use crate::time_slice;
 
-/// How long a job may block a worker thread.
+/// The CPU time for which a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
 
 /// How often a job is tried on the worker thread while all blocking threads are busy. An earlier try may have timed out
-/// only because it was preempted.
+/// only because it had to compile its script.
 const BRIEF_RUNS_MAX: u32 = 3;
 
 /// The number of conflicts after which a job locks the contended key's lane (a striped lock), which gives it priority
@@ -79,7 +81,12 @@ impl Jobs {
         }
 
         let started = Instant::now();
-        let job = Job { requests: &[request], checks: &[], deadline: started + BRIEF, supplied: None };
+        let job = Job {
+            requests: &[request],
+            checks: &[],
+            deadline: Deadline::after_cpu_time(started, BRIEF),
+            supplied: None,
+        };
         let mut runner = self.runner.borrow_mut();
         let runner = runner.get_or_insert_with(|| Runner::new(shared));
         // A large response must wait for the clients' budget.
@@ -136,13 +143,14 @@ impl Jobs {
             let result = match scope {
                 _ if started >= end => Err(Stop::Time),
                 Scope::Brief => {
-                    let job = Job { requests, checks, deadline: started + BRIEF, supplied: supplied.clone() };
+                    let deadline = Deadline::after_cpu_time(started, BRIEF);
+                    let job = Job { requests, checks, deadline, supplied: supplied.clone() };
                     let mut runner = self.runner.borrow_mut();
                     let runner = runner.get_or_insert_with(|| Runner::new(shared));
                     store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
-                    let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
+                    let job = Job { requests, checks, deadline: Deadline::at(end), supplied: supplied.clone() };
                     let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
                     Box::pin(claims::repeatable(threads::run(
                         shared,

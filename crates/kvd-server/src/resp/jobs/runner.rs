@@ -312,7 +312,7 @@ impl Runner {
             arguments: eval.arguments(),
             is_resp3: output.protocol() == Protocol::Resp3,
             seed: context.random(),
-            deadline: context.limit.deadline,
+            deadline: context.limit.deadline.earliest(),
             stop: context.limit.stop.clone(),
             reply_bytes_max: context.limit.lua_memory.map_or(Scope::BRIEF_BYTES_MAX, LuaMemory::bytes),
         };

@@ -17,6 +17,7 @@ use kvd_store::{Member, Store, blocking, locked};
 use kvd_types::scratch;
 use tokio::time::timeout_at;
 
+use super::deadline::Deadline;
 use super::memory::LuaMemory;
 use super::permits::Permit;
 use super::runner::Runner;
@@ -75,7 +76,7 @@ pub(crate) async fn run(
 ) -> Result<JobResult, Stop> {
     let threads = &shared.long_jobs;
     let has_script = has_script(job.requests);
-    let deadline = job.deadline;
+    let deadline = job.deadline.earliest();
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
@@ -102,6 +103,7 @@ pub(crate) async fn run(
                 // Lua's limit omits the rounding of its blocks, and the script's reply.
                 scratch::reserve(lua_memory.bytes() / 2 * 3)?;
             }
+            let deadline = Deadline::at(deadline);
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
             let mut transaction = transaction();
             if let Some(handle) = &last_attempt {

@@ -1,7 +1,6 @@
 //! The input and the result of a job.
 
 use std::sync::{Arc, mpsc};
-use std::time::Instant;
 
 use bytes::Bytes;
 use kvd_engine::{Abort, Position, SuppliedKeys, WriteSet};
@@ -13,6 +12,7 @@ use kvd_store::{Claims, Principal, Published, RespBatch};
 use kvd_types::{Check, Database, Error, Key};
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::deadline::Deadline;
 use super::memory::LuaMemory;
 use crate::contention::Lanes;
 use crate::pubsub::feed::Tracker;
@@ -23,7 +23,7 @@ use crate::resp::scripts::CachedScript;
 pub(crate) struct Job<'a> {
     pub(crate) requests: &'a [Request<'a>],
     pub(crate) checks: &'a [Check<'static>],
-    pub(crate) deadline: Instant,
+    pub(crate) deadline: Deadline,
     /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
     pub(crate) supplied: Option<Arc<SuppliedKeys>>,
 }
