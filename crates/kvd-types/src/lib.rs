@@ -49,8 +49,8 @@ pub use entry::{Entry, ValueRef};
 pub use error::{Deferral, Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
 pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
-pub use kvd_collections::{self as collections, Collection, CollectionRef, Kind};
 pub use key_list::{KeyList, KeyNames};
+pub use kvd_collections::{self as collections, Collection, CollectionRef, Kind};
 pub use limits::{
     KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
     URL_BYTES_MAX,

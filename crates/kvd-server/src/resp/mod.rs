@@ -19,7 +19,7 @@
 //! | `common` | The server commands that connections and jobs share |
 //! | `info`, `settings`, `slow_log`, `pages`, `cursors`, `access` | INFO, CONFIG, SLOWLOG, scans, and what a command accesses |
 //! | `long_run` | Admitting a command to a blocking thread |
-//! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts` | The state that all threads share |
+//! | `shared`, `shared_cores`, `clients`, `monitor`, `traffic`, `statistics`, `scripts` | The state that all threads share |
 
 mod access;
 mod batch;
@@ -47,6 +47,7 @@ mod service;
 mod session;
 mod settings;
 mod shared;
+mod shared_cores;
 mod slow_log;
 mod socket;
 mod statistics;

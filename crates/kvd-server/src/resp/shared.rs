@@ -1,6 +1,7 @@
 //! The state of the Redis protocol that all threads share.
 
 use std::sync::{Arc, Mutex, Weak};
+use std::thread::available_parallelism;
 
 use kvd_store::{Partition, ScriptCommand};
 use kvd_types::{Partitions, Revision};
@@ -9,6 +10,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::clients::Clients;
 use super::monitor::Monitors;
 use super::scripts::Scripts;
+use super::shared_cores::SharedCores;
 use super::statistics::Baseline;
 use crate::pubsub::feed::Feed;
 use crate::pubsub::order::{PublishOrder, Turn};
@@ -78,6 +80,8 @@ pub(crate) struct LongJobs {
     pub(crate) growing: tokio::sync::Mutex<()>,
     /// Notified when a job has returned its permits.
     pub(crate) released: Notify,
+    /// Counts the jobs that hold permits.
+    pub(crate) cores: SharedCores,
     /// Signals SCRIPT KILL to every connection that is waiting for a long script.
     pub(crate) kills: watch::Sender<()>,
 }
@@ -90,6 +94,7 @@ impl Default for LongJobs {
             others: permits(),
             growing: tokio::sync::Mutex::default(),
             released: Notify::new(),
+            cores: SharedCores::new(available_parallelism().map_or(1, |cores| cores.get() as u32)),
             kills: watch::Sender::new(()),
         }
     }

@@ -352,3 +352,27 @@ fn scripts_get_the_members_of_a_set_in_order_despite_a_constant_pattern() {
     assert_eq!(eval(&mut connection, "return redis.call('sort', 'set', 'by', 'nosort')"), r#"["10", "2", "9"]"#);
     assert_eq!(connection.run_line("SORT set BY nosort"), r#"["2", "9", "10"]"#);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn scripts_are_not_charged_for_the_time_that_others_take() {
+    use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+
+    // The server inherits this thread's only core.
+    let mut one_core = CpuSet::new();
+    one_core.set(sched_getcpu());
+    sched_setaffinity(None, &one_core).unwrap();
+    let server = Server::start_with(&["--in-memory", "--set", "script.time_max=3s", "--set", "script.memory_max=4MiB"]);
+
+    // The scripts end together after more than the limit, and each has then had a sixteenth of that time.
+    let mut clients = [(); 16].map(|()| connect(&server));
+    let start = clients[0].command(&["EVAL", "return math.ceil(1000 * os.clock())", "0"]);
+    let RespReply::Integer(start_ms) = start else { panic!("{start}") };
+    let script = format!("while 1000 * os.clock() < {start_ms} + 3500 do end return 1");
+    for client in &mut clients {
+        client.send(&resp_request(&["EVAL", &script, "0"]));
+    }
+    for client in &mut clients {
+        assert_eq!(client.read(), RespReply::Integer(1));
+    }
+}

@@ -139,7 +139,7 @@ impl Jobs {
             let _turn = if is_last { Some(Box::pin(store.wait_queue().turn_for_last_attempt()).await) } else { None };
 
             let started = Instant::now();
-            let end = *deadline.get_or_insert(started + time_max);
+            let mut end = *deadline.get_or_insert(started + time_max);
             let result = match scope {
                 _ if started >= end => Err(Stop::Time),
                 Scope::Brief => {
@@ -150,18 +150,21 @@ impl Jobs {
                     store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
-                    let job = Job { requests, checks, deadline: Deadline::at(end), supplied: supplied.clone() };
+                    let mut job = Job { requests, checks, deadline: Deadline::at(end), supplied: supplied.clone() };
                     let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
-                    Box::pin(claims::repeatable(threads::run(
+                    let result = Box::pin(claims::repeatable(threads::run(
                         shared,
                         store,
-                        &job,
+                        &mut job,
                         client(),
                         memory,
                         is_last,
                         &mut priority,
                     )))
-                    .await
+                    .await;
+                    end = job.deadline.earliest();
+                    deadline = Some(end);
+                    result
                 }
             };
             let duration = started.elapsed();

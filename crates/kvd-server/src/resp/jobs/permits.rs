@@ -23,12 +23,14 @@ impl Permit {
             Some(memory) if memory.has_grown => without_blocking_others(jobs, memory.shares).await,
             Some(memory) => in_order(&jobs.with_scripts, memory.shares).await,
         };
+        jobs.cores.add_job();
         Permit { permits: Some(permits), shared: Arc::clone(shared) }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        self.shared.long_jobs.cores.remove_job();
         self.permits = None;
         self.shared.long_jobs.released.notify_one();
     }

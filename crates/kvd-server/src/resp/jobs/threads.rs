@@ -8,6 +8,7 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use futures_util::future::OptionFuture;
 use kvd_engine::LastAttempt;
@@ -23,9 +24,12 @@ use super::permits::Permit;
 use super::runner::Runner;
 use super::types::{ClientContext, Job, JobResult, Stop, has_script};
 use crate::contention::Priority;
-use crate::resp::shared::Shared;
+use crate::resp::shared::{RUNS_MAX, Shared};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+
+/// The most jobs that can share one core: those with scripts, and those without.
+const JOBS_PER_CORE_MAX: u32 = 2 * RUNS_MAX as u32;
 
 /// A handle to the commit-or-cancel flag. Dropping it sets the flag, which stops the script of a closed connection.
 struct CommitFlag(Arc<AtomicBool>);
@@ -65,10 +69,11 @@ impl Drop for SharedAttempt {
 }
 
 /// Runs a job once on a blocking thread. The job loses its priority if the run takes much longer than the previous one.
+/// Its deadline is postponed by the time that other jobs take from it.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     store: &Store,
-    job: &Job<'_>,
+    job: &mut Job<'_>,
     client: ClientContext,
     lua_memory: LuaMemory,
     is_last: bool,
@@ -76,7 +81,10 @@ pub(crate) async fn run(
 ) -> Result<JobResult, Stop> {
     let threads = &shared.long_jobs;
     let has_script = has_script(job.requests);
-    let deadline = job.deadline.earliest();
+    let mut deadline = job.deadline.earliest();
+    // The connection stops the thread at the real deadline, which cannot be later than this one.
+    let now = Instant::now();
+    let thread_deadline = now + deadline.saturating_duration_since(now) * if is_last { 1 } else { JOBS_PER_CORE_MAX };
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
@@ -88,11 +96,12 @@ pub(crate) async fn run(
     let transaction = store.optimistic_for_thread();
     let checks = job.checks.to_vec();
     let supplied = job.supplied.clone();
+    let borrowed_requests = job.requests;
     let mut running = pin!(async {
         let permit = Permit::acquire(&shared, has_script.then_some(lua_memory)).await;
         // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
         let mut requests = Requests::default();
-        for request in job.requests {
+        for request in borrowed_requests {
             requests.push(request);
         }
 
@@ -103,7 +112,7 @@ pub(crate) async fn run(
                 // Lua's limit omits the rounding of its blocks, and the script's reply.
                 scratch::reserve(lua_memory.bytes() / 2 * 3)?;
             }
-            let deadline = Deadline::at(deadline);
+            let deadline = Deadline::at(thread_deadline);
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
             let mut transaction = transaction();
             if let Some(handle) = &last_attempt {
@@ -133,11 +142,22 @@ pub(crate) async fn run(
         running.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
     });
 
+    let in_time = async {
+        let run = pin!(priority.keep(&mut running));
+        // All writes wait for a last attempt, so its limit is in elapsed time.
+        if is_last {
+            return timeout_at(deadline.into(), run).await.ok();
+        }
+        let result = threads.cores.timeout(&mut deadline, run).await;
+        job.deadline = Deadline::at(deadline);
+        result
+    };
+
     let stop = tokio::select! {
         biased;
-        result = timeout_at(deadline.into(), priority.keep(&mut running)) => match result {
-            Ok(result) => return result,
-            Err(_) => Stop::Time,
+        result = in_time => match result {
+            Some(result) => return result,
+            None => Stop::Time,
         },
         Some(_) = async { Some(kills.as_mut()?.changed().await) } => Stop::Refused(KILLED.into()),
         Some(()) = OptionFuture::from(store.member().map(Member::wait_for_refusal)) => Stop::Refused(NO_LEADER.into()),
