@@ -49,12 +49,16 @@ impl MemoryEstimate {
         if let Command::Set(set) = command {
             return self.add_string(set);
         }
-        let Some((line, member_bytes)) = collection_bytes(command, &self.account) else { return };
+        let Some((line, member_bytes, is_inline)) = collection_bytes(command, &self.account) else { return };
         while self.account.free_some() {}
 
         if !self.has_expired(line.ttl) {
-            let record_bytes = if line.part == 0 { record_bytes(&line.key, line.ttl, REFERENCE_BYTES) } else { 0 };
-            self.add_bytes(&line.key, record_bytes + member_bytes);
+            let bytes = match line.part {
+                0 if is_inline => record_bytes(&line.key, line.ttl, member_bytes),
+                0 => record_bytes(&line.key, line.ttl, REFERENCE_BYTES) + member_bytes,
+                _ => member_bytes,
+            };
+            self.add_bytes(&line.key, bytes);
         }
     }
 

@@ -26,8 +26,9 @@ impl Line {
     }
 }
 
-/// Returns the line that a command of an import restores, and the memory of its members. Returns `None` for any other command.
-pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Option<(Line, usize)> {
+/// Returns the line that a command of an import restores, the memory of its members, and whether they fit into the key's record.
+/// Returns `None` for any other command.
+pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Option<(Line, usize, bool)> {
     let Command::Transaction(transaction) = command else { return None };
     let Some(Command::Operation(operation)) = transaction.commands.first() else { return None };
     let mut line = body::unpack_line(operation.arguments.first()?).ok()?;
@@ -40,12 +41,14 @@ pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Optio
         put(draft, member, false, 0, &mut MembersChanged::default()).ok()?;
     }
 
-    let member_bytes = match operands.finish().next() {
-        Some((_, Outcome::Created { collection, .. })) => collection.stored_bytes(),
-        _ => 0,
+    let (member_bytes, is_inline) = match operands.finish().next() {
+        Some((_, Outcome::Created { collection, .. })) => {
+            (collection.stored_bytes(), collection.inline_bytes().is_some())
+        }
+        _ => (0, false),
     };
     let state_bytes = line.state.len() * STREAM_RECORD_BYTES;
-    Some((line, member_bytes + state_bytes))
+    Some((line, member_bytes + state_bytes, is_inline))
 }
 
 fn restore(call: &mut Call) -> Result<(), Error> {
