@@ -123,7 +123,7 @@ pub(crate) fn listed_name<'k>(list: &ListSorted<'_>, key: &'k [u8]) -> Option<(&
 pub(crate) fn item_bytes(list: &ListSorted<'_>, name: &[u8], found: Found<'_>, is_folder: bool) -> usize {
     let value_len = found.value_ref().string_len().unwrap_or(0);
     let is_copied = !is_folder && (list.values == ListValues::Full || value_len < SHARED_BYTES);
-    name.len() + if is_copied { value_len } else { 0 }
+    name.len() + if is_copied { value_len + found.copied_collection_bytes() } else { 0 }
 }
 
 /// A collector of the first key and folder names that sort after a given position, within a memory budget.

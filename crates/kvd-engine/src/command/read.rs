@@ -80,6 +80,14 @@ impl<'g> Found<'g> {
         Ok(if is_joined { paged::joined(entry) } else { entry })
     }
 
+    /// Returns the size of the copy of a collection that [`entry`](Found::entry) makes. Only an inline one is copied.
+    pub(crate) fn copied_collection_bytes(&self) -> usize {
+        match self.collection() {
+            Some(inline @ CollectionRef::Inline(_)) => inline.node_bytes(),
+            _ => 0,
+        }
+    }
+
     /// Returns an owned entry. A large value is shared instead of copied.
     pub fn entry(&self) -> Entry {
         self.0.record.entry(self.0.revision)
@@ -427,17 +435,21 @@ fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<E
     let mut packed_bytes = 0;
     let mut other_bytes = 0;
     let mut shared_bytes = 0;
+    let mut collection_bytes = 0;
     for found in found.iter().flatten() {
         count += 1;
         match found.value() {
             value if is_packed(value) => packed_bytes += value.len(),
             value if value.len() >= SHARED_BYTES => shared_bytes += value.len(),
-            _ => other_bytes += found.value_ref().string_len().unwrap_or(0),
+            _ => {
+                other_bytes += found.value_ref().string_len().unwrap_or(0);
+                collection_bytes += found.copied_collection_bytes();
+            }
         }
     }
     check_values(store, count, packed_bytes + other_bytes + shared_bytes)?;
-    // The response copies these values once more.
-    scratch::reserve(2 * (packed_bytes + other_bytes))?;
+    // The response copies the strings once more.
+    scratch::reserve(2 * (packed_bytes + other_bytes) + collection_bytes)?;
 
     let mut packed = Vec::with_capacity(packed_bytes);
     for value in found.iter().flatten().map(Found::value).filter(|value| is_packed(value)) {

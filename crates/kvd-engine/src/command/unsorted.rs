@@ -118,6 +118,7 @@ fn page(
                 budget.bytes = budget.bytes.saturating_sub(bytes);
                 let key = Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(database);
                 held_bytes += size_of::<PageItem>() + key.len() + record.value().len().min(SHARED_BYTES);
+                held_bytes += Found(version).copied_collection_bytes();
                 match scratch::check(held_bytes).and_then(|()| Found(version).listed(list.values)) {
                     Ok(entry) => page.items.push(PageItem { key, entry }),
                     Err(error) => return Ok(Err(error)),

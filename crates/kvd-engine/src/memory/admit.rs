@@ -96,7 +96,7 @@ pub(crate) fn many<'c>(
     })
 }
 
-/// Admits and runs a delete with [`large_delete::commit`]. A delete is never refused for lack of memory.
+/// Admits and runs a delete with [`large_delete::commit`]. The store's memory limit never refuses a delete.
 pub(crate) fn large_delete(
     store: &EngineState,
     worker: &mut Worker,

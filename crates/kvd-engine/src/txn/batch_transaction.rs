@@ -246,7 +246,11 @@ fn without_values(result: &Result<Reply, Error>) -> Result<Reply, Error> {
 
 /// Returns the bytes of a reply that are copies of stored data. The reply shares large values with the store.
 fn copied_bytes_of(reply: &Reply) -> usize {
-    let copied = |entry: &Entry| if entry.value.len() < SHARED_BYTES { entry.value.len() } else { 0 };
+    let copied = |entry: &Entry| match &entry.collection {
+        Some(collection) => collection.inline_bytes().map_or(0, <[u8]>::len),
+        None if entry.value.len() < SHARED_BYTES => entry.value.len(),
+        None => 0,
+    };
     match reply {
         Reply::Got { entry, .. } => entry.iter().map(copied).sum(),
         Reply::MultiGot { entries, .. } => entries.iter().flatten().map(copied).sum(),

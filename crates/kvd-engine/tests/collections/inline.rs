@@ -65,6 +65,33 @@ fn every_size_reads_back_with_every_optional_field_of_a_record() {
 }
 
 #[test]
+fn a_collection_never_takes_more_memory_inline_than_in_an_allocation_of_its_own() {
+    const SEPARATE_RECORD_BYTES: usize = 80;
+    let mut client = Client::new(Config::default());
+    let name = "k".repeat(40);
+
+    for len in 1..1_100 {
+        client.run(&format!("hset {name} f {}", "v".repeat(len)));
+        let totals = client.settled();
+        let separate_bytes = SEPARATE_RECORD_BYTES + client.get(&name).unwrap().collection.unwrap().node_bytes();
+        assert!(
+            totals.key_bytes + totals.record_bytes + totals.node_bytes <= separate_bytes as u64,
+            "{len}: {totals:?}"
+        );
+    }
+}
+
+#[test]
+fn copies_of_inline_collections_count_as_temporary_memory() {
+    let mut client = Client::new(Config::default());
+    client.run(&format!("hset k f {}", "v".repeat(900)));
+    let read = Command::MultiGet { keys: vec![key("k"); 2_000], require_all: false };
+
+    let result = scratch::briefly(1 << 20, || client.execute(&read));
+    assert!(matches!(result, Err(Error::Deferred(_))), "{result:?}");
+}
+
+#[test]
 fn history_and_views_keep_both_layouts_through_defragmentation() {
     for lines in KINDS.map(growing_and_shrinking) {
         let heap = Heap::default();

@@ -443,10 +443,12 @@ fn bytes_of(key: &Key<'_>) -> usize {
     key.len() + KEY_OVERHEAD_BYTES
 }
 
-/// Returns an item's memory usage. A long value is shared with the store and counted there.
+/// Returns an item's memory usage. A long value or a large collection is shared with the store and counted there.
 fn item_bytes(item: &PageItem) -> usize {
     let value = item.entry.value.len();
-    bytes_of(&item.key) + if value < SHARED_BYTES { value } else { 0 }
+    let inline_bytes =
+        item.entry.collection.as_ref().and_then(|collection| collection.inline_bytes()).map_or(0, <[u8]>::len);
+    bytes_of(&item.key) + inline_bytes + if value < SHARED_BYTES { value } else { 0 }
 }
 
 #[cfg(test)]

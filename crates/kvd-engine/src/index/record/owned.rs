@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use bytes::Bytes;
-use kvd_tree::Relocation;
+use kvd_tree::{Relocation, allocated_bytes};
 use kvd_types::{Collection, ContentType, Expiry};
 
 use super::{
@@ -31,6 +31,21 @@ enum Tail<'v> {
 }
 
 const _: () = assert!(align_of::<CollectionTail>() == align_of::<Bytes>());
+
+/// Up to this size, the allocator's size classes are closer together than the overhead of a separate allocation.
+const ALWAYS_INLINE_BYTES: usize = 512;
+
+/// Returns whether one record needs no more memory than two allocations, which can be rounded up less.
+///
+/// The optional fields do not count. A new expiry therefore keeps a collection inline, and its copy needs no memory account.
+#[inline]
+fn is_smaller_inline(key: &[u8], bytes: &[u8], collection: &Collection) -> bool {
+    let start_bytes = HEAD + 3 + key.len();
+    let inline_bytes = start_bytes + bytes.len();
+    inline_bytes <= ALWAYS_INLINE_BYTES
+        || allocated_bytes(inline_bytes)
+            <= allocated_bytes(start_bytes + size_of::<CollectionTail>()) + collection.node_bytes()
+}
 
 impl OwnedRecord {
     pub(crate) fn new(
@@ -61,7 +76,10 @@ impl OwnedRecord {
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
     ) -> OwnedRecord {
-        let tail = collection.inline_bytes().map_or_else(|| Tail::Collection(collection.clone()), Tail::Inline);
+        let tail = match collection.inline_bytes() {
+            Some(bytes) if is_smaller_inline(key, bytes, collection) => Tail::Inline(bytes),
+            _ => Tail::Collection(collection.clone()),
+        };
         OwnedRecord::with_tail(key, tail, content_type, expiry, written_at_ms)
     }
 
