@@ -45,6 +45,8 @@ pub(crate) fn build(
     for name in LIBRARIES.split(' ') {
         globals.raw_set(name, protect(&stock_globals.raw_get(name)?)?)?;
     }
+    // Scripts for Valkey know the library under this name.
+    globals.raw_set("server", globals.raw_get::<Table>("redis")?)?;
     for name in OTHER_GLOBALS.split(' ') {
         globals.raw_set(name, stock_globals.raw_get::<Value>(name)?)?;
     }

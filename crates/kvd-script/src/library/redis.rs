@@ -16,8 +16,13 @@ use crate::stack::{Argument, Exit, Stack};
 
 /// The version that the server reports in INFO and HELLO.
 const VERSION: &str = "7.4.0";
-const CONSTANTS: [(&str, i32); 10] = [
+/// The version of Valkey that corresponds to it.
+const VALKEY_VERSION: &str = "8.0.0";
+const TEXTS: [(&str, &str); 3] =
+    [("REDIS_VERSION", VERSION), ("VALKEY_VERSION", VALKEY_VERSION), ("SERVER_NAME", "kvd")];
+const CONSTANTS: [(&str, i32); 11] = [
     ("REDIS_VERSION_NUM", 0x07_04_00),
+    ("VALKEY_VERSION_NUM", 0x08_00_00),
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
     ("LOG_NOTICE", 2),
@@ -66,7 +71,7 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
     add("debug", |_, _| Ok(Value::Nil))?;
 
     CONSTANTS.into_iter().try_for_each(|(name, value)| library.table.raw_set(name, value))?;
-    library.table.raw_set("REDIS_VERSION", VERSION)
+    TEXTS.into_iter().try_for_each(|(name, text)| library.table.raw_set(name, text))
 }
 
 /// The index of a numeric argument, and the range of its digits.

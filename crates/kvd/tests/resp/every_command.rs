@@ -173,10 +173,10 @@ fn every_data_command_has_the_same_result_in_every_way_and_mode() {
 }
 
 /// A Valkey server, which is killed when this is dropped.
-struct Valkey(Child);
+pub(super) struct Valkey(Child);
 
 impl Valkey {
-    fn start() -> (Valkey, RespConnection) {
+    pub(super) fn start() -> (Valkey, RespConnection) {
         let program = std::env::var("VALKEY_SERVER").expect("set VALKEY_SERVER, or run make test-commands");
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
 

@@ -12,6 +12,7 @@ mod leader_changes;
 mod limits;
 mod loading;
 mod lua;
+mod lua_environment;
 mod memory;
 mod message_order;
 mod messages;
