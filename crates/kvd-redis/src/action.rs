@@ -31,12 +31,7 @@ pub enum Action<'r> {
     ClientSetInfo(ClientAttribute, &'r [u8]),
     ClientInfo,
     ClientKill(Kill<'r>),
-    /// CLIENT LIST, optionally restricted to the given client IDs.
-    ClientList(Option<Vec<i64>>),
-    /// CLIENT LIST TYPE, which lists either the subscribers or all other clients.
-    ClientListOfType {
-        is_subscriber: bool,
-    },
+    ClientList(ClientFilter<'r>),
     /// CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
     Tracking(Tracking<'r>),
     /// A subscribe, unsubscribe or PUBSUB command.
@@ -180,24 +175,54 @@ impl fmt::Debug for Credentials<'_> {
     }
 }
 
-/// The filters of CLIENT KILL. A connection is closed only if it matches all of them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The arguments of CLIENT KILL.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kill<'r> {
-    /// The client's address, as CLIENT LIST shows it.
-    pub address: Option<&'r [u8]>,
-    /// The server-side address of the connection.
-    pub local: Option<&'r [u8]>,
-    pub id: Option<i64>,
-    /// The name of the authenticated user.
-    pub user: Option<&'r [u8]>,
-    /// Set if the TYPE filter names a client type that kvd does not have, so nothing matches.
-    pub is_of_other_type: bool,
-    /// Matches only subscribers if true, and only other clients if false.
-    pub is_subscriber: Option<bool>,
-    /// Whether the calling connection can be closed too (`SKIPME no`).
-    pub with_self: bool,
+    pub filter: ClientFilter<'r>,
     /// Set for the legacy form `CLIENT KILL addr`, which fails if no connection matches.
     pub is_named: bool,
+}
+
+/// Selects connections for CLIENT KILL or CLIENT LIST.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientFilter<'r> {
+    /// A connection must meet all of these conditions.
+    pub required: Vec<ClientCondition<'r>>,
+    /// A connection must meet none of these conditions, which come from the options that start with `NOT-`.
+    pub excluded: Vec<ClientCondition<'r>>,
+    /// Whether the calling connection is left out (`SKIPME yes`).
+    pub skips_caller: bool,
+}
+
+/// A condition on the fields that CLIENT LIST shows for a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientCondition<'r> {
+    /// The connection has one of these IDs, which are sorted.
+    Id(Vec<i64>),
+    Type(ClientType),
+    User(&'r [u8]),
+    Address(&'r [u8]),
+    LocalAddress(&'r [u8]),
+    Ip(&'r [u8]),
+    Name(&'r [u8]),
+    LibName(&'r [u8]),
+    LibVersion(&'r [u8]),
+    Database(Database),
+    /// The connection has all of these flags.
+    Flags(&'r [u8]),
+    /// The connection has been open for at least this long.
+    Age(Duration),
+    /// The connection has sent no command for at least this long.
+    Idle(Duration),
+}
+
+/// The argument of the TYPE option of CLIENT KILL and CLIENT LIST.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientType {
+    Normal,
+    Subscriber,
+    /// A primary or a replica. No connection to kvd has this type.
+    Replication,
 }
 
 /// An attribute that a client library sets with CLIENT SETINFO.

@@ -36,8 +36,9 @@ mod spec;
 mod syntax;
 
 pub use action::{
-    Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Credentials, Diagnostics, Eval, Hello, Kill,
-    Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
+    Action, BlockingCommand, ClientAttribute, ClientCondition, ClientFilter, ClientType, Cluster, CommandFilter,
+    Credentials, Diagnostics, Eval, Hello, Kill, Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking,
+    TrackingMode, TrackingOptions, Unblock, Wait,
 };
 pub use commands::{COMMANDS, GET, find, lookup, unknown};
 pub use encoder::TransactionEncoder;

@@ -4,8 +4,9 @@ use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
 use kvd_resp::{error, number};
 
+use super::client_filter::{client_kill, client_list};
 use super::{Built, CommandSpec, action, container, database, help, integer, is, keys_from};
-use crate::action::{Action, ClientAttribute, Credentials, Hello, Kill, ReplyMode, Unblock};
+use crate::action::{Action, ClientAttribute, Credentials, Hello, ReplyMode, Unblock};
 use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
@@ -28,11 +29,19 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "client|info" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
         "" "Describes this connection in the format of CLIENT LIST." Plan(|_, _| action(Action::ClientInfo));
     "client|kill" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
-        "[old-address] [ID client-id] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME YES|NO]"
+        "[old-address] [ID client-id...] [TYPE NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB] [USER username] [ADDR address] \
+         [LADDR address] [SKIPME YES|NO] [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME libname] \
+         [LIB-VER libver] [DB index] [IP ip] [NOT-ID client-id...] [NOT-TYPE type] [NOT-USER username] [NOT-ADDR address] \
+         [NOT-LADDR address] [NOT-NAME name] [NOT-FLAGS flags] [NOT-LIB-NAME libname] [NOT-LIB-VER libver] [NOT-DB index] \
+         [NOT-IP ip]"
         "Disconnects the clients that match an address or the given filters." Plan(client_kill);
     "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
-        "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Describes the connected clients, one per line."
-        Plan(client_list);
+        "[ID client-id...] [TYPE NORMAL|MASTER|PRIMARY|SLAVE|REPLICA|PUBSUB] [USER username] [ADDR address] \
+         [LADDR address] [SKIPME YES|NO] [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME libname] \
+         [LIB-VER libver] [DB index] [IP ip] [NOT-ID client-id...] [NOT-TYPE type] [NOT-USER username] [NOT-ADDR address] \
+         [NOT-LADDR address] [NOT-NAME name] [NOT-FLAGS flags] [NOT-LIB-NAME libname] [NOT-LIB-VER libver] [NOT-DB index] \
+         [NOT-IP ip]"
+        "Describes the connected clients that match the given filters, one per line." Plan(client_list);
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
         "ON|OFF" "Has no effect. Any stalled or idle client that holds memory can be closed." Plan(client_no_evict);
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
@@ -179,70 +188,6 @@ fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
     check_client_text(&name, value)?;
 
     action(Action::ClientSetInfo(attribute, value))
-}
-
-/// Parses a client type and returns whether it means subscribers. Returns `None` for the replication types, which no
-/// kvd connection has.
-fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::RespError> {
-    const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
-    if !TYPES.into_iter().any(|client_type| is(name, client_type)) {
-        return Err(format!("ERR Unknown client type '{}'", error::shown(name)).into());
-    }
-    Ok((is(name, "normal") || is(name, "pubsub")).then(|| is(name, "pubsub")))
-}
-
-fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    if request.len() == 3 {
-        let address = Some(request.get(2));
-        return action(Action::ClientKill(Kill { address, with_self: true, is_named: true, ..Kill::default() }));
-    }
-
-    let mut kill = Kill::default();
-    for at in (2..request.len()).step_by(2) {
-        if at + 1 == request.len() {
-            return Err(error::SYNTAX.into());
-        }
-
-        let word = request.get(at);
-        let value = request.get(at + 1);
-        if is(word, "id") {
-            let id = number::integer(value).filter(|id| *id > 0);
-            kill.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
-        } else if is(word, "type") {
-            kill.is_subscriber = is_subscriber(value)?;
-            kill.is_of_other_type = kill.is_subscriber.is_none();
-        } else if is(word, "addr") {
-            kill.address = Some(value);
-        } else if is(word, "laddr") {
-            kill.local = Some(value);
-        } else if is(word, "user") {
-            kill.user = Some(value);
-        } else if is(word, "skipme") && (is(value, "yes") || is(value, "no")) {
-            kill.with_self = is(value, "no");
-        } else {
-            return Err(error::SYNTAX.into());
-        }
-    }
-
-    action(Action::ClientKill(kill))
-}
-
-fn client_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    match request.len() {
-        2 => action(Action::ClientList(None)),
-        4 if is(request.get(2), "type") => match is_subscriber(request.get(3))? {
-            Some(is_subscriber) => action(Action::ClientListOfType { is_subscriber }),
-            None => action(Action::ClientList(Some(Vec::new()))),
-        },
-        len if len > 3 && is(request.get(2), "id") => {
-            let ids = (3..len).map(|at| {
-                let id = number::integer(request.get(at));
-                id.ok_or_else(|| error::RespError::from("ERR Invalid client ID"))
-            });
-            action(Action::ClientList(Some(ids.collect::<Result<_, _>>()?)))
-        }
-        _ => Err(error::SYNTAX.into()),
-    }
 }
 
 fn client_no_evict<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

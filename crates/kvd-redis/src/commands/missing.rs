@@ -1,6 +1,6 @@
 //! Errors for the Redis features that kvd leaves out. They name the feature, which is more helpful than "unknown command".
 
-use super::is;
+use super::{CommandSpec, is};
 use kvd_resp::error::{RespError, shown};
 
 /// Pairs of an error message and the space-separated commands that return it.
@@ -20,4 +20,10 @@ pub(super) fn refusal(name: &[u8]) -> Option<RespError> {
         let name = names.split(' ').find(|candidate| is(name, candidate))?;
         Some(format!("ERR {text} ({})", name.to_ascii_uppercase()).into())
     })
+}
+
+/// Returns the error for an option that Valkey has and kvd lacks.
+pub(super) fn option(spec: &CommandSpec, option: &[u8]) -> RespError {
+    let command = spec.name.replace('|', " ").to_ascii_uppercase();
+    format!("ERR kvd does not support the option {} of {command}", shown(option).to_ascii_uppercase()).into()
 }

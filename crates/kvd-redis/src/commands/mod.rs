@@ -1,6 +1,7 @@
 //! The command table. Each module has the rows and functions of one group, and this module merges them at compile time.
 
 mod bits;
+mod client_filter;
 mod cluster;
 mod conditional;
 mod connection;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kvd_redis::reply::ReplyFormat;
-use kvd_redis::{Action, Plan};
+use kvd_redis::{Action, ClientCondition, ClientFilter, ClientType, Plan};
 use kvd_types::{
     ANY_COLLECTION, ANY_STRING, Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule,
     Set, Transfer, Ttl,
@@ -243,9 +243,10 @@ fn scan_and_connection_commands_become_actions() {
     expect_action("ping hi", Action::Ping(Some(b"hi")));
     expect_action("KEYS a*", Action::Keys(b"a*"));
     expect_action("CLIENT ID", Action::ClientId);
-    expect_action("CLIENT LIST ID 1 2", Action::ClientList(Some(vec![1, 2])));
-    expect_action("CLIENT LIST TYPE replica", Action::ClientList(Some(vec![])));
-    expect_action("CLIENT LIST TYPE pubsub", Action::ClientListOfType { is_subscriber: true });
+    let list = |condition| Action::ClientList(ClientFilter { required: vec![condition], ..ClientFilter::default() });
+    expect_action("CLIENT LIST ID 2 1", list(ClientCondition::Id(vec![1, 2])));
+    expect_action("CLIENT LIST TYPE replica", list(ClientCondition::Type(ClientType::Replication)));
+    expect_action("CLIENT LIST TYPE normal TYPE pubsub", list(ClientCondition::Type(ClientType::Subscriber)));
     expect_action("CONFIG SET a 1 b 2", Action::ConfigSet(vec![(b"a", b"1"), (b"b", b"2")]));
     expect_action("SELECT 0", Action::Select(Database::ZERO));
     expect_action("WATCH a b", Action::Watch(vec![key("a"), key("b")]));

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
-use kvd_redis::{CommandSpec, Kill, Unblock};
+use kvd_redis::{ClientCondition, ClientFilter, ClientType, CommandSpec, Unblock};
 use kvd_resp::encode::Protocol;
 use kvd_rest::clients::ClientEntry;
 use kvd_store::{Account, locked};
@@ -109,6 +109,19 @@ pub(crate) struct ClientInfo {
 impl ClientInfo {
     fn is_blocked(&self) -> bool {
         self.unblock.as_ref().is_some_and(|unblock| !unblock.is_closed())
+    }
+
+    /// Returns the flags that CLIENT LIST shows.
+    fn flags(&self) -> String {
+        let flag = |is_true, flag| if is_true { flag } else { "" };
+        let flags = [
+            flag(self.listening.is_subscriber(), "P"),
+            flag(self.queued.is_some(), "x"),
+            flag(self.is_blocked(), "b"),
+            self.listening.tracking_flags,
+        ]
+        .concat();
+        if flags.is_empty() { "N".to_owned() } else { flags }
     }
 }
 
@@ -213,23 +226,42 @@ impl Client {
         Some(entry)
     }
 
+    /// Returns whether the connection passes a filter that the connection `caller_id` has sent.
+    fn matches(&self, id: u64, filter: &ClientFilter<'_>, caller_id: u64, now: Instant) -> bool {
+        let info = locked(&self.info);
+        let holds = |condition: &ClientCondition<'_>| match *condition {
+            ClientCondition::Id(ref ids) => ids.binary_search(&(id as i64)).is_ok(),
+            ClientCondition::Type(ClientType::Normal) => !info.listening.is_subscriber(),
+            ClientCondition::Type(ClientType::Subscriber) => info.listening.is_subscriber(),
+            ClientCondition::Type(ClientType::Replication) => false,
+            ClientCondition::User(user) => info.user.as_bytes() == user,
+            ClientCondition::Address(address) => shown(self.address).as_bytes() == address,
+            ClientCondition::LocalAddress(address) => shown(self.local).as_bytes() == address,
+            ClientCondition::Ip(ip) => self.address.is_some_and(|address| address.ip().to_string().as_bytes() == ip),
+            // As in Valkey, an empty argument does not match an attribute that the client has not set.
+            ClientCondition::Name(b"") | ClientCondition::LibName(b"") | ClientCondition::LibVersion(b"") => false,
+            ClientCondition::Name(name) => info.name.as_bytes() == name,
+            ClientCondition::LibName(name) => info.lib_name.as_bytes() == name,
+            ClientCondition::LibVersion(version) => info.lib_version.as_bytes() == version,
+            ClientCondition::Database(database) => info.database == database,
+            ClientCondition::Flags(flags) => flags.iter().all(|flag| info.flags().as_bytes().contains(flag)),
+            ClientCondition::Age(age) => now.saturating_duration_since(self.since) >= age,
+            ClientCondition::Idle(idle) => now.saturating_duration_since(info.active) >= idle,
+        };
+
+        let is_skipped = filter.skips_caller && id == caller_id;
+        !is_skipped && filter.required.iter().all(holds) && !filter.excluded.iter().any(holds)
+    }
+
     /// Formats the connection's line for CLIENT LIST.
     fn line(&self, id: u64, now: Instant) -> String {
         let info = locked(&self.info);
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let db = info.database;
         let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Listening { channels, patterns, shard_channels, tracking_flags, redirect, .. } = info.listening;
+        let Listening { channels, patterns, shard_channels, redirect, .. } = info.listening;
 
-        let flag = |is_true, flag| if is_true { flag } else { "" };
-        let flags = [
-            flag(info.listening.is_subscriber(), "P"),
-            flag(info.queued.is_some(), "x"),
-            flag(info.is_blocked(), "b"),
-            tracking_flags,
-        ]
-        .concat();
-        let flags = if flags.is_empty() { "N" } else { &flags };
+        let flags = info.flags();
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
         let held_bytes = self.held_bytes(info.listening);
 
@@ -281,18 +313,8 @@ impl Clients {
 
     /// Aborts the connections that match the filter, and returns their IDs. The connection `caller_id` is not aborted,
     /// because it closes itself.
-    pub(crate) fn kill(&self, kill: &Kill<'_>, caller_id: u64) -> Vec<u64> {
-        let matches_address =
-            |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
-        let matches_filter = |id: &u64, client: &mut Arc<Client>| {
-            !kill.is_of_other_type
-                && kill.is_subscriber.is_none_or(|wanted| locked(&client.info).listening.is_subscriber() == wanted)
-                && (kill.with_self || *id != caller_id)
-                && kill.id.is_none_or(|wanted| u64::try_from(wanted) == Ok(*id))
-                && matches_address(kill.address, client.address)
-                && matches_address(kill.local, client.local)
-                && kill.user.is_none_or(|user| locked(&client.info).user.as_bytes() == user)
-        };
+    pub(crate) fn kill(&self, filter: &ClientFilter<'_>, caller_id: u64, now: Instant) -> Vec<u64> {
+        let matches_filter = |id: &u64, client: &mut Arc<Client>| client.matches(*id, filter, caller_id, now);
 
         // Remove the entries now, so that a second CLIENT KILL does not count connections that are still closing.
         let killed: Vec<_> = locked(&self.open).extract_if(.., matches_filter).collect();
@@ -352,11 +374,11 @@ impl Clients {
         locked(&self.open).len()
     }
 
-    /// Returns the CLIENT LIST text for all connections, or only for `ids`, in ID order.
-    pub(crate) fn list(&self, ids: Option<&[i64]>, now: Instant) -> String {
+    /// Returns the CLIENT LIST text for the connections that match the filter, in ID order.
+    pub(crate) fn list(&self, filter: &ClientFilter<'_>, caller_id: u64, now: Instant) -> String {
         let mut list = String::new();
         for (id, client) in locked(&self.open).iter() {
-            if ids.is_none_or(|ids| ids.iter().any(|wanted| u64::try_from(*wanted) == Ok(*id))) {
+            if client.matches(*id, filter, caller_id, now) {
                 writeln!(list, "{}", client.line(*id, now)).expect("writing to a String cannot fail");
             }
         }

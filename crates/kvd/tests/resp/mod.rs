@@ -1,6 +1,7 @@
 //! End-to-end tests of the Redis protocol, which call a real server over raw sockets.
 
 mod blocking;
+mod client_filters;
 mod collections;
 pub(crate) mod deployments;
 mod durable;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use kvd_redis::{Action, ClientAttribute, Hello, Kill};
+use kvd_redis::{Action, ClientAttribute, ClientCondition, ClientFilter, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_rest::body::StatsAnswer;
@@ -147,14 +147,10 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.authorize(&Access::Control("client unblock"))?;
             session.output.integer(shared.clients.unblock(*id, *reply).into());
         }
-        Action::ClientList(ids) => {
+        Action::ClientList(filter) => {
             session.authorize(&Access::Settings)?;
-            session.output.verbatim(&shared.clients.list(ids.as_deref(), now));
-        }
-        Action::ClientListOfType { is_subscriber } => {
-            session.authorize(&Access::Settings)?;
-            let ids = shared.clients.ids(|listening| listening.is_subscriber() == *is_subscriber);
-            session.output.verbatim(&shared.clients.list(Some(&ids), now));
+            check_users(session, filter)?;
+            session.output.verbatim(&shared.clients.list(filter, session.client.id, now));
         }
         Action::Tracking(command) => tracking::track(session, command)?,
         Action::ModuleList => session.output.array(0),
@@ -181,18 +177,25 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
     Ok(())
 }
 
+/// Fails if a filter names a user that does not exist.
+fn check_users(session: &Session<'_>, filter: &ClientFilter<'_>) -> Result<(), RespError> {
+    for condition in filter.required.iter().chain(&filter.excluded) {
+        if let ClientCondition::User(user) = condition
+            && !session.service.worker.auth.read(|authenticator| authenticator.has_name(user))
+        {
+            return Err(format!("ERR No such user '{}'", error::shown(user)).into());
+        }
+    }
+    Ok(())
+}
+
 /// Executes CLIENT KILL. If the current connection matches, it closes after sending its pending responses.
 fn kill_clients(session: &mut Session<'_>, kill: &Kill<'_>) -> Result<(), RespError> {
     session.authorize(&Access::Control("client kill"))?;
-
-    if let Some(user) = kill.user
-        && !session.service.worker.auth.read(|authenticator| authenticator.has_name(user))
-    {
-        return Err(format!("ERR No such user '{}'", error::shown(user)).into());
-    }
+    check_users(session, &kill.filter)?;
 
     let caller_id = session.client.id;
-    let killed = session.service.shared.clients.kill(kill, caller_id);
+    let killed = session.service.shared.clients.kill(&kill.filter, caller_id, session.now());
     session.should_close |= killed.contains(&caller_id);
     match (kill.is_named, killed.len()) {
         (true, 0) => session.output.error("ERR No such client"),
