@@ -92,7 +92,7 @@ PIPELINES = """
     llen @list; hlen @hash; scard @set; zcard @zset; zcount @zset 0 1; xlen @stream; xsetid @stream 5000-0
     xgroup createconsumer @stream idle KILOBYTE; xgroup setid @stream idle 0; xinfo groups @stream; xinfo consumers @stream busy
     object encoding @list; object refcount @list; memory usage @small; module list; acl whoami
-    select 1; reset; hello 2; unwatch; wait 0 0; readonly; readwrite
+    select 1; reset; hello 2; unwatch; wait 0 0; readonly; readwrite; client no-touch off
     client id; client info; client getname; client getredir; client trackinginfo; client no-evict off; client reply on
     client setname MEMBER; client setinfo lib-name MEMBER; client kill id 999999999; client unblock 999999999
     command count; config resetstat; config set slowlog-max-len 128; latency doctor; latency latest; latency history command

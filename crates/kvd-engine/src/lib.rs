@@ -165,6 +165,7 @@ mod engine;
 mod index;
 mod large_commit;
 mod memory;
+pub mod no_touch;
 mod ordering;
 mod rehash;
 pub mod request_thread;

@@ -44,6 +44,8 @@ pub enum Action<'r> {
     },
     /// CLIENT NO-EVICT, which has no effect because the memory bound exempts no client.
     ClientNoEvict,
+    /// CLIENT NO-TOUCH, where `true` means ON.
+    ClientNoTouch(bool),
     ClientReply(ReplyMode),
     /// CLIENT UNBLOCK, with the client ID.
     ClientUnblock(i64, Unblock),

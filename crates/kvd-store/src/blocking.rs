@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kvd_engine::{Awaited, Waiter};
+use kvd_engine::{Awaited, Waiter, no_touch};
 use tracing::error;
 
 use crate::budget::claims::{Claims, Delegation};
@@ -44,9 +44,10 @@ async fn run_boxed(work: Box<dyn FnOnce(Awaited) -> AnyResult + Send>) -> Result
     let waiter = Waiter::default();
     let awaited = waiter.awaited();
     let kept = KEPT.try_with(Option::clone).ok();
+    let is_no_touch = no_touch::is_on();
     let work = move || {
         let _kept = kept;
-        work(awaited)
+        no_touch::with(is_no_touch, || work(awaited))
     };
 
     tokio::task::spawn_blocking(work).await.map_err(|error| {

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use crate::no_touch;
 use crate::sync::{AtomicU64, Ordering, Padded};
 
 /// The ring's capacity, a power of two. At 16 KiB the ring fits in a core's private caches.
@@ -49,7 +50,7 @@ impl AccessLog {
     /// lines.
     #[inline]
     pub(crate) fn record(&mut self, hash: u64) {
-        let Some(ring) = &self.0 else { return };
+        let Some(ring) = self.0.as_ref().filter(|_| !no_touch::is_on()) else { return };
         let recorded = ring.recorded.load(Ordering::Relaxed); // Relaxed: only this worker writes the counter
         ring.slots[recorded as usize % SLOTS].store(hash, Ordering::Relaxed); // Relaxed: published by the write to `recorded`
         ring.recorded.store(recorded + 1, Ordering::Release); // Release: pairs with the load in `take`

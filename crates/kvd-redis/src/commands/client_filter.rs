@@ -11,7 +11,7 @@ use super::{Built, CommandSpec, action, database, is, missing};
 use crate::action::{Action, ClientCondition, ClientFilter, ClientType, Kill};
 
 /// The flags that CLIENT LIST can show.
-const FLAGS: &str = "NPxbtRB";
+const FLAGS: &str = "NPxbtRBT";
 
 pub(super) fn client_kill<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let is_named = request.len() == 3;

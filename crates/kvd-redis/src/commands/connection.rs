@@ -44,6 +44,8 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "Describes the connected clients that match the given filters, one per line." Plan(client_list);
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
         "ON|OFF" "Has no effect. Any stalled or idle client that holds memory can be closed." Plan(client_no_evict);
+    "client|no-touch" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY NOT_QUEUED] NONE Connection "7.2.0" "O(1)"
+        "ON|OFF" "Hides this connection's commands, except TOUCH, from eviction." Plan(client_no_touch);
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
         "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." Plan(client_reply);
     "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.2.0" "O(1)"
@@ -190,11 +192,17 @@ fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
     action(Action::ClientSetInfo(attribute, value))
 }
 
+fn is_on(word: &[u8]) -> Result<bool, error::RespError> {
+    if is(word, "on") || is(word, "off") { Ok(is(word, "on")) } else { Err(error::SYNTAX.into()) }
+}
+
 fn client_no_evict<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    if is(request.get(2), "on") || is(request.get(2), "off") {
-        return action(Action::ClientNoEvict);
-    }
-    Err(error::SYNTAX.into())
+    is_on(request.get(2))?;
+    action(Action::ClientNoEvict)
+}
+
+fn client_no_touch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::ClientNoTouch(is_on(request.get(2))?))
 }
 
 fn client_reply<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

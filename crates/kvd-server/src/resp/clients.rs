@@ -102,6 +102,8 @@ pub(crate) struct ClientInfo {
     pub(crate) queued: Option<usize>,
     /// Whether this member only relays the connection to the leader, which then has its own entry for it.
     pub(crate) is_proxied: bool,
+    /// Whether CLIENT NO-TOUCH is on.
+    pub(crate) is_no_touch: bool,
     /// Ends the wait of a blocking command. It is closed once the command has finished.
     pub(crate) unblock: Option<oneshot::Sender<Unblock>>,
 }
@@ -119,6 +121,7 @@ impl ClientInfo {
             flag(self.queued.is_some(), "x"),
             flag(self.is_blocked(), "b"),
             self.listening.tracking_flags,
+            flag(self.is_no_touch, "T"),
         ]
         .concat();
         if flags.is_empty() { "N".to_owned() } else { flags }
@@ -153,6 +156,7 @@ impl Client {
             active: now,
             queued: None,
             is_proxied: false,
+            is_no_touch: false,
             unblock: None,
         };
 

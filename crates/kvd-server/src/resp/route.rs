@@ -1,6 +1,7 @@
 //! The slow path of the request loop. It decides whether a request runs here, on the leader or in partitions, and applies
-//! what a session's unusual state requires: a paused clock, muted replies, subscriptions, key tracking or MONITOR.
+//! what a session's unusual state requires: a paused clock, muted replies, subscriptions, key tracking, NO-TOUCH or MONITOR.
 
+use kvd_engine::no_touch;
 use kvd_redis::{Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
 use kvd_resp::parse::Request;
 use kvd_rest::reads::Reads;
@@ -111,11 +112,13 @@ pub(crate) async fn route<'s, 'r>(
         stopwatch.lap(session, index);
     }
 
-    // The replies of the earlier requests must precede a change of the reply mode, and an intercepted request.
-    if (!keeps_state || session.may_intercept()) && !chunk.run(session) {
+    // The earlier requests must run before a change of the reply mode or of NO-TOUCH, and before an intercepted request.
+    let is_no_touch = session.is_no_touch && found.is_none_or(|spec| spec.name != "touch");
+    if (!keeps_state || is_no_touch != no_touch::is_on() || session.may_intercept()) && !chunk.run(session) {
         return Next::Stalled;
     }
 
+    no_touch::set(is_no_touch);
     session.replies.end_skip();
     if !keeps_state {
         session.wait(async |session| session.set_muted(is_muted).await).await;

@@ -17,6 +17,7 @@ mod lua_environment;
 mod memory;
 mod message_order;
 mod messages;
+mod no_touch;
 mod parity;
 mod pipelines;
 pub(crate) mod progress;

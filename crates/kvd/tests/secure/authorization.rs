@@ -217,6 +217,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("", "bgsave, client|kill 127.0.0.1:1, config|set port 1, save"),
     // These commands concern only the connection, the protocol, or features that kvd lacks.
     ("-nrpw", "auth p, quit, reset"),
+    ("nrpw", "client|no-touch on"),
     (
         "nrpw",
         "acl|help, acl|whoami, client|getname, client|help, client|id, client|info, client|no-evict on, client|setinfo lib-name \

@@ -47,6 +47,7 @@ async fn try_act<'s>(
             session.should_close = true;
         }
         Action::ClientReply(mode) => set_reply_mode(session, mode).await,
+        Action::ClientNoTouch(is_on) => set_no_touch(session, is_on)?,
         Action::Reset => reset(session).await,
         Action::ReadOnly | Action::ReadWrite => {
             let is_local = action == Action::ReadOnly;
@@ -110,6 +111,20 @@ async fn set_reply_mode(session: &mut Session<'_>, mode: ReplyMode) {
     }
 }
 
+/// Runs CLIENT NO-TOUCH. ON fails if requests may run on a server that would not know the setting.
+fn set_no_touch(session: &mut Session<'_>, is_on: bool) -> Result<(), RespError> {
+    if is_on && !session.store()?.has_keys() {
+        return Err("ERR CLIENT NO-TOUCH is not available in a partitioned store".into());
+    }
+    if is_on && session.server.member().is_some_and(|member| !member.cluster().supports_forwarded_terms()) {
+        return Err("ERR CLIENT NO-TOUCH is not available until all members of the cluster are upgraded".into());
+    }
+
+    session.set_no_touch(is_on);
+    session.ok();
+    Ok(())
+}
+
 async fn reset(session: &mut Session<'_>) {
     // As in Redis, SKIP still discards the reply of RESET itself.
     if std::mem::take(&mut session.replies.mode) == ReplyMode::Off {
@@ -119,6 +134,7 @@ async fn reset(session: &mut Session<'_>) {
     session.end_transaction();
     session.stop_listening();
     session.select(Database::ZERO);
+    session.set_no_touch(false);
     session.set_login(None);
     session.output.set_protocol(Protocol::Resp2);
     session.read_from_now_on(session.server.reads).await;

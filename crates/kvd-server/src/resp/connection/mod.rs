@@ -24,6 +24,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
+use kvd_engine::no_touch;
 use kvd_redis::ReplyMode;
 use kvd_resp::parse::{Parser, ProtocolError};
 use kvd_store::Admission;
@@ -124,6 +125,7 @@ pub(crate) async fn serve(
 
     let mobility = Mobility::default();
     let serving = pin!(serve_requests(service, stream, state, info, timer, stopping, &mobility));
+    let serving = pin!(no_touch::scoped(serving));
     let is_standalone = server.backend.get().is_some_and(|backend| backend.member().is_none());
     if is_standalone { serving.await } else { Box::pin(follow_leadership(server, info, &mobility, serving)).await }
 }

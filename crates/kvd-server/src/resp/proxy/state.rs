@@ -49,6 +49,9 @@ pub(crate) struct ConnectionState {
     /// Older members send no transaction, and must not get one.
     #[n(9)]
     transaction: Option<Transaction>,
+    /// `Some(true)` if CLIENT NO-TOUCH is on. Otherwise it is absent, as in the messages of older members.
+    #[n(10)]
+    is_no_touch: Option<bool>,
 }
 
 /// The state of WATCH and MULTI. A revision means the same on all members.
@@ -147,6 +150,7 @@ impl ConnectionState {
             mutes_replies: session.replies.mode == ReplyMode::Off,
             skips_reply: session.replies.mode == ReplyMode::Skip,
             transaction: session.is_in_transaction().then(|| Transaction::of(session)),
+            is_no_touch: session.is_no_touch.then_some(true),
         }
     }
 
@@ -174,6 +178,9 @@ impl ConnectionState {
         }
         if !self.name.is_empty() {
             push(&[b"CLIENT", b"SETNAME", self.name.as_bytes()]);
+        }
+        if self.is_no_touch == Some(true) {
+            push(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
         }
         if self.mutes_replies || self.skips_reply {
             // An older leader rejects this command. Without the check, it would send replies that the client has turned off.
@@ -205,6 +212,7 @@ impl ConnectionState {
         }
 
         session.select(Database::new(self.database).ok_or("ERR DB index is out of range")?);
+        session.set_no_touch(self.is_no_touch == Some(true));
         session.replies.muted_from = None;
         session.replies.mode = match (self.mutes_replies, self.skips_reply) {
             (true, _) => ReplyMode::Off,

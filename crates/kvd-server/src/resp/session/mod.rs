@@ -24,7 +24,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Scope};
+use kvd_engine::{Engine, Position, Scope, no_touch};
 use kvd_redis::CommandSpec;
 use kvd_redis::Commands;
 use kvd_redis::reply::ReplyFormat;
@@ -110,6 +110,8 @@ pub(crate) struct Session<'s> {
     /// Messages and invalidations to deliver to other clients when the responses are sent.
     pub(crate) outbox: Outbox,
     pub(crate) replies: Replies,
+    /// Whether CLIENT NO-TOUCH is on.
+    pub(crate) is_no_touch: bool,
     /// The partitions that the client may have written to, for WAIT. `None` stands for any partition.
     pub(crate) written: BTreeSet<Option<u16>>,
     /// Whether requests must pass through `route`. A single flag keeps the fast path to one branch.
@@ -182,6 +184,7 @@ impl<'s> Session<'s> {
             listener: None,
             outbox: Outbox::new(),
             replies: Replies::default(),
+            is_no_touch: false,
             written: BTreeSet::new(),
             needs_slow_path: false,
             is_ending: false,
@@ -285,6 +288,14 @@ impl<'s> Session<'s> {
         }
     }
 
+    /// Applies CLIENT NO-TOUCH. Only a connection's own task may turn it on.
+    pub(crate) fn set_no_touch(&mut self, is_on: bool) {
+        self.is_no_touch = is_on;
+        self.client.info().is_no_touch = is_on;
+        no_touch::set(is_on);
+        self.update_slow_path();
+    }
+
     /// Borrows I/O buffers from the worker's pool.
     pub(crate) fn acquire_buffers(&mut self, read_bytes: usize) -> IoBuffers {
         let mut buffers = self.service.acquire_buffers(read_bytes);
@@ -339,6 +350,7 @@ impl<'s> Session<'s> {
     pub(crate) fn update_slow_path(&mut self) {
         self.needs_slow_path = self.is_follower
             || self.is_relaxed
+            || self.is_no_touch
             || self.store.is_some_and(|store| !store.has_keys() || self.confirms && store.is_clock_paused())
             || self.has_unusual_state();
     }
