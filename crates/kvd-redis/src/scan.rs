@@ -36,6 +36,10 @@ impl<'a> Options<'a> {
                     options.has_values = false;
                     rest
                 }
+                [word, rest @ ..] if is(word, "noscores") && kind == Kind::SortedSet => {
+                    options.has_values = false;
+                    rest
+                }
                 _ => return Err(SYNTAX),
             };
         }
@@ -49,7 +53,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Runs `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`. `write_value` is `None` for a set.
+/// Runs `key cursor [MATCH pattern] [COUNT count] [NOVALUES|NOSCORES]`. `write_value` is `None` for a set.
 pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>) -> Result<(), Error> {
     let cursor = str::from_utf8(call.arguments[2].trim_ascii_start()).ok().and_then(|text| text.parse().ok());
     let cursor: u64 = cursor.ok_or(invalid("ERR invalid cursor"))?;

@@ -122,3 +122,18 @@ fn writes_that_change_nothing_are_not_recorded() {
     // The second HSET removes the expiry.
     assert_eq!(store.take_events(), ["h hset", "h hexpire", "h hset"]);
 }
+
+#[test]
+fn hsetex_can_require_that_the_key_exists_or_is_missing() {
+    let mut store = Store::new(Protocol::Resp3, Some(1_000));
+    store.expect(&[
+        ("HSETEX h XX FIELDS 1 a 1", ":0"),
+        ("TYPE h", "+none"),
+        ("HSETEX h NX FIELDS 1 a 2", ":1"),
+        ("HSETEX h NX FIELDS 1 b 3", ":0"),
+        ("HSETEX h XX FNX FIELDS 1 a 4", ":0"),
+        ("HSETEX h XX FNX FIELDS 1 b 5", ":1"),
+        ("HSETEX h NX XX FIELDS 1 b 6", "-ERR Only one of XX or NX arguments can be specified"),
+        ("HMGET h a b", "[2 5]"),
+    ]);
+}

@@ -90,3 +90,13 @@ fn only_commands_that_visit_many_members_are_long() {
         assert_eq!(store.long_operations, usize::from(is_long), "{line}");
     }
 }
+
+#[test]
+fn zscan_can_omit_the_scores() {
+    store().expect(&[
+        ("ZADD z 1 a", ":1"),
+        ("ZSCAN z 0 NOSCORES", "[0 [a]]"),
+        ("HSET h f v", ":1"),
+        ("HSCAN h 0 NOSCORES", "-ERR syntax error"),
+    ]);
+}

@@ -26,6 +26,8 @@ struct Options<'a, 'b> {
     expiry: Option<Expiry>,
     /// Whether all fields must exist (FXX), or all must be missing (FNX).
     must_exist: Option<bool>,
+    /// Whether the key must exist (XX), or must be missing (NX).
+    key_must_exist: Option<bool>,
     /// The names for HGETEX, or the alternating names and values for HSETEX.
     fields: Arguments<'a, 'b>,
 }
@@ -38,7 +40,7 @@ impl<'a, 'b> Options<'a, 'b> {
             ("persist", Expiry::Persist, "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified")
         };
 
-        let mut options = Options { expiry: None, must_exist: None, fields: &[] };
+        let mut options = Options { expiry: None, must_exist: None, key_must_exist: None, fields: &[] };
         let mut rest = &arguments[2..];
         while let Some(word) = rest.split_off_first() {
             let format = TIME_OPTIONS.iter().find(|(option, _)| is(word, option));
@@ -68,6 +70,10 @@ impl<'a, 'b> Options<'a, 'b> {
             } else if has_values && (is(word, "fxx") || is(word, "fnx")) {
                 if options.must_exist.replace(is(word, "fxx")).is_some() {
                     return Err(invalid("ERR Only one of FXX or FNX arguments can be specified"));
+                }
+            } else if has_values && (is(word, "xx") || is(word, "nx")) {
+                if options.key_must_exist.replace(is(word, "xx")).is_some() {
+                    return Err(invalid("ERR Only one of XX or NX arguments can be specified"));
                 }
             } else {
                 let word = String::from_utf8_lossy(&word[..word.len().min(128)]).replace(['\r', '\n'], " ");
@@ -120,8 +126,15 @@ fn read_and_expire(
 
 pub(super) fn hsetex(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
-    let Options { expiry, must_exist, fields } = Options::parse(call.arguments, true, now_ms)?;
+    let Options { expiry, must_exist, key_must_exist, fields } = Options::parse(call.arguments, true, now_ms)?;
     let (pairs, _) = fields.as_chunks();
+
+    if let Some(wanted) = key_must_exist
+        && call.keys.get(0, Kind::Hash)?.is_some() != wanted
+    {
+        call.reply.count(0);
+        return Ok(());
+    }
 
     let hash = call.keys.edit(0, Kind::Hash)?;
     if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| field(hash, name, now_ms).is_some() != wanted)) {

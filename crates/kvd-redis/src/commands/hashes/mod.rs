@@ -64,7 +64,8 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "hset" -4 [WRITE DENYOOM FAST] ONE Hash "2.0.0" "O(M log N) for M fields"
         "key field value [field value ...]" "Set fields of a hash, and count the new fields." Operation(write::hset);
     "hsetex" -6 [WRITE DENYOOM FAST] ONE Hash "8.0.0" "O(M log N) for M fields"
-        "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] \
+        "key [NX | XX] [FNX | FXX] \
+         [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] \
          FIELDS numfields field value [field value ...]"
         "Set fields of a hash together with their expiry." Operation(combined::hsetex);
     "hsetnx" 4 [WRITE DENYOOM FAST] ONE Hash "2.0.0" "O(log N)"

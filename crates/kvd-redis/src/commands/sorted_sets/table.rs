@@ -111,7 +111,7 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
     "zrevrank" -3 [READ FAST] ONE SortedSet "2.0.0" "O(log N)"
         "key member [WITHSCORE]" "Returns a member's rank, counted from the highest score." Operation(members::zrevrank);
     "zscan" -3 [READ] ONE SortedSet "2.8.0" "O(log N + M) for M returned members"
-        "key cursor [MATCH pattern] [COUNT count]" "Returns a page of a sorted set's members and scores."
+        "key cursor [MATCH pattern] [COUNT count] [NOSCORES]" "Returns a page of a sorted set's members and scores."
         Operation(samples::zscan);
     "zscore" 3 [READ FAST] ONE SortedSet "1.2.0" "O(log N)"
         "key member" "Returns a member's score." Operation(members::zscore);
