@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvd_resp::parse::Request;
 use kvd_resp::{error, number};
 
-use super::{Built, CommandSpec, Plan, action, container, database, find, help, integer, is, lookup};
+use super::{Built, CommandSpec, Plan, action, container, database, find, help, integer, is, lookup, missing};
 use crate::action::{Action, CommandFilter, Scan, Wait};
 use crate::flags::Flags;
 use crate::spec::commands;
@@ -28,7 +28,8 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[command-name...]" "Returns the arity, flags and key positions of the given commands, or of all commands."
         Plan(command_info);
     "command|list" -2 [LOADING STALE] NONE Server "7.0.0" "O(N) where N is the total number of commands"
-        "[FILTERBY filter value]" "Lists command names, filtered by MODULE, ACLCAT or PATTERN." Plan(command_list);
+        "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]" "Lists the names of commands."
+        Plan(command_list);
     "config" -2 [CONTAINER] NONE Server "2.0.0" "Depends on subcommand."
         "" "A container for commands that read and change settings." Plan(container);
     "config|get" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(N) where N is the number of settings"
@@ -67,7 +68,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         Plan(scan);
     "shutdown" -1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Server "1.0.0"
         "O(N) when saving, where N is the number of keys"
-        "[NOSAVE|SAVE] [NOW] [FORCE]" "Shuts down the server gracefully." Plan(shutdown);
+        "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]" "Shuts down the server gracefully." Plan(shutdown);
     "swapdb" 3 [WRITE FAST] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
         "index1 index2" "Swaps the contents of two databases." Plan(swapdb);
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
@@ -170,22 +171,27 @@ fn config_set<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r
     action(Action::ConfigSet(settings.collect()))
 }
 
-fn bgsave<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn bgsave<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         1 => action(Action::BgSave),
         2 if is(request.get(1), "schedule") => action(Action::BgSave),
+        2 if is(request.get(1), "cancel") => Err(missing::option(spec, request.get(1))),
         _ => Err(error::SYNTAX.into()),
     }
 }
 
 /// Parses SHUTDOWN. Its options are validated but ignored: the server always shuts down gracefully and flushes pending
 /// writes to disk.
-fn shutdown<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn shutdown<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     const WORDS: [&str; 4] = ["save", "nosave", "now", "force"];
     let has_option = |option| request.from(1).any(|word| is(word, option));
     if request.len() == 2 && has_option("abort") {
         // A server that still accepts commands is not shutting down, so there is nothing to abort.
         return Err("ERR No shutdown in progress.".into());
+    }
+
+    if let Some(option) = request.from(1).find(|word| is(word, "safe") || is(word, "failover")) {
+        return Err(missing::option(spec, option));
     }
 
     let is_known = request.from(1).all(|word| WORDS.into_iter().any(|option| is(word, option)));

@@ -18,6 +18,7 @@ mod memory;
 mod message_order;
 mod messages;
 mod no_touch;
+mod options;
 mod parity;
 mod pipelines;
 pub(crate) mod progress;

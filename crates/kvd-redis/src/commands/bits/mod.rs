@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "bitfield_ro" -2 [READ FAST] ONE Bitmap "6.0.0" "O(1) for each field"
         "key [GET encoding offset]" "Reads integers inside a value." Operation(bitfield_ro);
     "bitop" -4 [WRITE DENYOOM] DESTINATION_SECOND Bitmap "2.6.0" "O(N)"
-        "operation destkey key..." "Combines values with bitwise AND, OR, XOR or NOT, and stores the result." Operation(bitop);
+        "<AND|OR|XOR|NOT> destkey key..." "Combines values with a bitwise operation, and stores the result." Operation(bitop);
     "bitpos" -3 [READ] ONE Bitmap "2.8.7" "O(N)"
         "key bit [start [end [BYTE|BIT]]]" "Finds the first set or clear bit in a value." Operation(bitpos);
     "getbit" 3 [READ FAST] ONE Bitmap "2.2.0" "O(1)"

@@ -45,11 +45,13 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]"
         "Returns the members within a radius of a member." Operation(|call| search(call, Form::ByMemberReadOnly));
     "geosearch" -7 [READ] ONE Geo "6.2.0" "O(log N + M) for M nearby members"
-        "key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius unit|BYBOX width height unit> [ASC|DESC] \
+        "key <FROMMEMBER member|FROMLONLAT longitude latitude> \
+         <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] \
          [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"
         "Returns the members in a circle or a box." Operation(|call| search(call, Form::Search));
     "geosearchstore" -8 [WRITE DENYOOM] DESTINATION_AND_SOURCE Geo "6.2.0" "O(log N + M) for M nearby members"
-        "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius unit|BYBOX width height unit> \
+        "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> \
+         <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> \
          [ASC|DESC] [COUNT count [ANY]] [STOREDIST]"
         "Stores the members in a circle or a box." Operation(|call| search(call, Form::SearchStore));
 };

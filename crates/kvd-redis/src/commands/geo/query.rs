@@ -157,6 +157,9 @@ impl Query {
                 self.parse_box(width, height, unit)?;
                 return Ok(3);
             }
+            _ if is_search && is(option, "bypolygon") => {
+                return Err(invalid("ERR kvd does not support the option BYPOLYGON; use BYBOX or BYRADIUS"));
+            }
             _ => return Err(SYNTAX),
         }
         Ok(0)
