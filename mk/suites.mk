@@ -25,7 +25,7 @@ test-cluster-clients: $(DEBUG_BUILD) ## Run clients of Redis Cluster against thr
 	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) tests/clients/test_cluster_clients.py
 
 # A debug build is too slow for BullMQ's largest scripts, which must finish within the default time limit.
-test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; takes 6 minutes
+test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and on Redis or Valkey; takes 7 minutes
 	$(PYTHON) tests/clients/libraries/run.py --bin-dir $(RELEASE_BIN) $(SUITE)
 
 test-workers: $(RELEASE_BUILD) ## Run Celery, BullMQ and Sidekiq through leader changes; takes 15 minutes

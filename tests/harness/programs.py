@@ -155,7 +155,9 @@ PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
     # Packages for Python and Node.js. The libraries' own suites need other versions than the tests.
     "python": Pip("requirements.txt"),
     "libraries-python": Pip("clients/libraries/requirements.txt"),
+    "valkey-libraries-python": Pip("clients/libraries/for_valkey/requirements.txt"),
     "test-packages": Npm("tests"),
+    "valkey-packages": Npm("tests/clients/libraries/for_valkey"),
     "console-packages": Npm("console"),
     "example-packages": Npm("examples"),
     # Peers. Later versions of Redis add fields to some replies, so the reference for commands is 7.4.

@@ -1,5 +1,6 @@
 """Fetches the sources of libraries, because their packages do not contain their tests."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
 from harness.checks import expect
@@ -10,18 +11,33 @@ HERE = Path(__file__).resolve().parent
 WORK_DIR = TARGET_DIR / "test-libraries"
 
 
-def python_version(package: str) -> str:
-    lines = (HERE / "requirements.txt").read_text().splitlines()
+@dataclass(frozen=True)
+class Family:
+    """The libraries that were written for one server. The names are those of the table in harness/programs.py."""
+
+    # The directory with the scenarios and requirements.txt.
+    directory: Path
+    peer: str
+    python: str
+    node_packages: str
+
+
+FOR_REDIS = Family(HERE, "redis-server", "libraries-python", "test-packages")
+FOR_VALKEY = Family(HERE / "for_valkey", "valkey-server", "valkey-libraries-python", "valkey-packages")
+
+
+def python_version(package: str, family: Family) -> str:
+    lines = (family.directory / "requirements.txt").read_text().splitlines()
     return dict(line.split("==") for line in lines if not line.startswith("#"))[package]
 
 
-def python_source(package: str, fixtures: str) -> Path:
+def python_source(package: str, fixtures: str, family: Family) -> Path:
     """Returns the unpacked source distribution, with `fixtures` added to its conftest.py."""
-    pinned = f"{package}=={python_version(package)}"
+    pinned = f"{package}=={python_version(package, family)}"
 
     def fetch(directory: Path) -> None:
         directory.mkdir()
-        pip = [program("libraries-python"), "-m", "pip"]
+        pip = [program(family.python), "-m", "pip"]
         output(*pip, "download", "--no-deps", "--no-binary", package, pinned, directory=directory, timeout_s=None)
         output("tar", "--strip-components=1", "--no-same-owner", "-xf", *directory.glob("*.tar.gz"), directory=directory)
         if fixtures:

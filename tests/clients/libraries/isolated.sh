@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is the path of redis-server or kvd.
+# Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is the path of kvd or of a peer.
 # The suites use fixed ports and flush any server that they find, so run.py gives this script a network namespace with only loopback.
 # It is also the first process of a PID namespace: it reaps orphaned workers, and all servers and workers exit with it.
 set -euo pipefail
@@ -7,7 +7,7 @@ set -euo pipefail
 server=$1 directory=$2 port=$3
 shift 3
 
-if [ "${server##*/}" = redis-server ]; then
+if [[ ${server##*/} =~ ^(redis|valkey)-server$ ]]; then
     "$server" --port "$port" --dir "$directory" --save '' --logfile redis.log &
     until redis-cli -p "$port" ping >/dev/null 2>&1; do kill -0 $!; done
 else

@@ -1,4 +1,4 @@
-"""Runs the tests of libraries against redis-server and against kvd, and compares the results test by test."""
+"""Runs the tests of libraries against Redis or Valkey and against kvd, and compares the results test by test."""
 
 import argparse
 import collections
@@ -22,7 +22,7 @@ from harness.programs import program
 PART_SECONDS_MAX = 600
 
 # Client libraries strip the leading "ERR".
-LEFT_OUT = re.compile(r"kvd does not support (functions|modules)")
+LEFT_OUT = re.compile(r"kvd does not support (modules)")
 
 Result = collections.namedtuple("Result", "state text")
 NOT_RUN = Result("not run", "")
@@ -80,7 +80,7 @@ def run(part, server, directory):
 
 
 def judge(part, tests):
-    """Classifies each test by its results against redis-server and kvd, and returns one line of the summary."""
+    """Classifies each test by its results against the peer and kvd, and returns one line of the summary."""
     line = collections.defaultdict(dict, tests=len(tests), pass_on_both=0)
     for name, (redis, kvd) in tests.items():
         missing = LEFT_OUT.search(kvd.text)
@@ -99,14 +99,14 @@ def judge(part, tests):
         elif known:
             line["known"][known] = line["known"].get(known, 0) + 1
         else:
-            line["unexplained"][name] = f"redis-server: {redis.state}, kvd: {kvd.state} {first_line[:200]}"
+            line["unexplained"][name] = f"{part.peer}: {redis.state}, kvd: {kvd.state} {first_line[:200]}"
     if not any(kvd.state == "passed" for _, kvd in tests.values()):
         line["unexplained"]["all"] = "no test passed against kvd"
     return line
 
 
 def run_on_both(part, kvd, directory):
-    servers = (program("redis-server"), kvd)
+    servers = (program(part.peer), kvd)
     with ThreadPoolExecutor() as pool:
         sides = list(pool.map(lambda server: run(part, server, directory / server.name), servers))
     return {name: [side.get(name, NOT_RUN) for side in sides] for name in sides[0] | sides[1]}
@@ -130,7 +130,7 @@ def compare(suite, part, kvd):
     details = "".join(f"\n    {name}: {what}" for name, what in line.get("unexplained", {}).items())
     print(f"{suite} {part.name}: {', '.join(counts)}{details}", flush=True)
     origin = "scenarios written for kvd" if part.is_scenario else "the library's own tests"
-    return {"suite": suite, "version": part.version, "part": part.name, "origin": origin, **line}
+    return {"suite": suite, "version": part.version, "part": part.name, "origin": origin, "peer": part.peer, **line}
 
 
 def main():
@@ -145,17 +145,18 @@ def main():
         parser.error(f"there is no suite {unknown.pop()}; choose from {', '.join(SUITES)}")
     if not kvd.exists():
         parser.error(f"{kvd} is missing: build it, or give --bin-dir")
-    for name in ("redis-server", "redis-cli", "unshare", "ip"):
+    for name in ("redis-cli", "unshare", "ip"):
         program(name)
     if commands.run(*in_new_namespaces("true")).returncode != 0:
         sys.exit("error: the suites need network namespaces: allow user namespaces, or run this as root")
 
     parts = [(suite, part) for suite in dict.fromkeys(options.suites or SUITES) for part in SUITES[suite]()]
+    peers = {part.peer: program(part.peer) for _, part in parts}
     with ThreadPoolExecutor(options.jobs) as pool:
         lines = list(pool.map(lambda entry: compare(*entry, kvd), parts))
     if not options.suites:
-        redis = re.search(r"v=(\S+)", commands.output(program("redis-server"), "--version"))[1]
-        summary = {"kvd": commands.output(kvd, "--version"), "redis-server": redis, "parts": lines}
+        versions = {name: re.search(r"v=(\S+)", commands.output(path, "--version"))[1] for name, path in peers.items()}
+        summary = {"kvd": commands.output(kvd, "--version"), **versions, "parts": lines}
         options.summary.write_text(json.dumps(summary, indent=1) + "\n")
     if count := sum(len(line.get("unexplained", ())) for line in lines):
         sys.exit(f"error: {count} results are not explained; the logs are in {WORK_DIR / 'runs'}")

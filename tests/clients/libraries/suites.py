@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from clients.libraries import install
+from clients.libraries.install import FOR_REDIS, FOR_VALKEY
 from harness.commands import output
 from harness.programs import program
 
@@ -36,6 +37,8 @@ class Part:
     command: list
     # Scenarios are written for kvd. All other tests are the library's own.
     is_scenario: bool = False
+    # The server with which kvd is compared.
+    peer: str = "redis-server"
     port: int = 6379
     environment: dict = field(default_factory=dict)
 
@@ -45,33 +48,37 @@ PYTEST = ("-m", "pytest")
 PYTEST_WITHOUT_WAITING = ("-u", "-c", "import os, pytest; os._exit(pytest.main())")
 
 
-def pytest_command(*arguments, launcher=PYTEST):
+def pytest_command(*arguments, launcher=PYTEST, family=FOR_REDIS):
     plugins = ["pytest_asyncio.plugin", "pytest_mock", "pytest_timeout"]
     options = ["-oaddopts=", "-ocache_dir={report}.cache", "-ofilterwarnings=ignore", "--timeout=60", "--tb=short"]
     options += [f"-p{plugin}" for plugin in plugins]
-    return [program("libraries-python"), *launcher, "--junitxml={report}", *options, *arguments]
+    return [program(family.python), *launcher, "--junitxml={report}", *options, *arguments]
 
 
-def pytest(package, name, *arguments, fixtures="", launcher=PYTEST, **more):
-    directory = install.python_source(package, fixtures)
-    command = pytest_command(*arguments, launcher=launcher)
-    return Part(name, install.python_version(package), "pytest", directory, command, **more)
+def pytest(package, name, *arguments, fixtures="", launcher=PYTEST, family=FOR_REDIS, **more):
+    directory = install.python_source(package, fixtures, family)
+    command = pytest_command(*arguments, launcher=launcher, family=family)
+    return Part(name, install.python_version(package, family), "pytest", directory, command, peer=family.peer, **more)
 
 
-def pytest_scenarios(version, tests):
+def pytest_scenarios(version, tests, family=FOR_REDIS):
     # The settings and fixtures in tests/ belong to another virtual environment.
-    command = pytest_command("--noconftest", f"--config-file={os.devnull}", "--rootdir=.", tests)
-    return Part("scenarios", version, "pytest", install.HERE, command, is_scenario=True)
+    command = pytest_command("--noconftest", f"--config-file={os.devnull}", "--rootdir=.", tests, family=family)
+    return Part("scenarios", version, "pytest", family.directory, command, is_scenario=True, peer=family.peer)
 
 
 def python_scenarios(package, group):
-    return pytest_scenarios(install.python_version(package), f"scenarios.py::{group}")
+    return pytest_scenarios(install.python_version(package, FOR_REDIS), f"scenarios.py::{group}")
 
 
-def node_scenarios(package, file):
+def valkey_scenarios(package, file):
+    return pytest_scenarios(install.python_version(package, FOR_VALKEY), file, FOR_VALKEY)
+
+
+def node_scenarios(package, file, family=FOR_REDIS):
     command = ["node", "--test", "--test-timeout=500000", "--test-reporter=junit", "--test-reporter-destination={report}", file]
-    version = json.loads((program("test-packages") / package / "package.json").read_text())["version"]
-    return Part("scenarios", version, "node", install.HERE, command, is_scenario=True)
+    version = json.loads((program(family.node_packages) / package / "package.json").read_text())["version"]
+    return Part("scenarios", version, "node", family.directory, command, is_scenario=True, peer=family.peer)
 
 
 # The tests of redis-py that are named after a command on collections, or after a kind of collection.
@@ -107,6 +114,17 @@ def django_redis():
             chosen = f"({chosen}) and not sorted_sets"
         yield pytest("django-redis", name, "-pxdist.plugin", "-k", chosen, "tests")
     yield python_scenarios("django-redis", "TestDjangoRedis")
+
+
+def django_valkey():
+    # The other settings need sentinels, a cluster or a socket, or only change how keys and values are encoded.
+    plugins = ["-ppytest_django.plugin", "-panyio.pytest_plugin"]
+    for name, settings, tests in (
+        ("default", "sqlite", ["tests", "--ignore=tests/tests_async", "--ignore=tests/tests_cluster"]),
+        ("async", "sqlite_async", ["tests/tests_async"]),
+    ):
+        yield pytest("django-valkey", name, *plugins, f"--ds=tests.settings.{settings}", *tests, family=FOR_VALKEY)
+    yield valkey_scenarios("django-valkey", "django_scenarios.py")
 
 
 def dogpile():
@@ -185,7 +203,7 @@ def php_sessions():
     yield Part("sessions", version, "php", directory, command, environment={"TEST_PHP_ARGS": "-q"})
 
 
-# The slowest come first. npm's packages have no tests, so those libraries get scenarios.
+# The slowest come first. The packages of npm, Litestar and streaQ have no tests, so those libraries get scenarios.
 SUITES = {
     "celery": celery,
     "rq": rq,
@@ -193,6 +211,7 @@ SUITES = {
     "php-sessions": php_sessions,
     "limits": limits,
     "django-redis": django_redis,
+    "django-valkey": django_valkey,
     "dogpile.cache": dogpile,
     "aiocache": aiocache,
     "redis-py": redis_py,
@@ -203,4 +222,7 @@ SUITES = {
     "rate-limiter-flexible": lambda: [node_scenarios("rate-limiter-flexible", "flexible.mjs")],
     "express-rate-limit": lambda: [node_scenarios("express-rate-limit", "express.mjs")],
     "node-redis": lambda: [node_scenarios("redis", "node_redis.mjs")],
+    "streaq": lambda: [valkey_scenarios("streaq", "streaq_scenarios.py")],
+    "litestar": lambda: [valkey_scenarios("litestar", "litestar_scenarios.py")],
+    "rate-limiter-flexible-valkey": lambda: [node_scenarios("rate-limiter-flexible", "flexible.mjs", FOR_VALKEY)],
 }
