@@ -11,7 +11,8 @@ use super::{Tree, Violation};
 const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-collections", &["kvd-tree"]),
     ("kvd-types", &["kvd-collections"]),
-    ("kvd-redis", &["kvd-resp", "kvd-types"]),
+    ("kvd-rdb", &["kvd-types"]),
+    ("kvd-redis", &["kvd-rdb", "kvd-resp", "kvd-types"]),
     // The allocator needs `kvd-tree` only in tests.
     ("kvd-alloc", &["kvd-platform", "kvd-tree"]),
     ("kvd-failpoints", &[]),
@@ -82,7 +83,10 @@ const GRAPH: &[(&str, &[&str])] = &[
     ),
     // The binary needs `kvd-cluster` only to enable its features, and the last four crates only in tests.
     ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-rest"]),
-    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-platform", "kvd-rest", "kvd-tls", "kvd-types"]),
+    (
+        "kvcli",
+        &["kvd-backup", "kvd-client", "kvd-files", "kvd-platform", "kvd-rdb", "kvd-rest", "kvd-tls", "kvd-types"],
+    ),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
     ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),
@@ -90,7 +94,7 @@ const GRAPH: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that are always allowed as dev-dependencies.
-const FOR_TESTS: &[&str] = &["kvd-redis", "kvd-testkit", "kvd-client", "kvd-resp"];
+const FOR_TESTS: &[&str] = &["kvd-rdb", "kvd-redis", "kvd-testkit", "kvd-client", "kvd-resp"];
 
 /// A set of names that certain modules must not use outside tests.
 struct Boundary {
@@ -123,7 +127,13 @@ const BOUNDARIES: &[Boundary] = &[
         why: "the store returns replies and errors, never HTTP or RESP: add a variant to `StoreError`",
     },
     Boundary {
-        modules: &["crates/kvd-types/src/", "crates/kvd-rest/src/", "crates/kvd-resp/src/", "crates/kvd-redis/src/"],
+        modules: &[
+            "crates/kvd-types/src/",
+            "crates/kvd-rest/src/",
+            "crates/kvd-resp/src/",
+            "crates/kvd-redis/src/",
+            "crates/kvd-rdb/src/",
+        ],
         names: &[
             "TcpStream",
             "TcpListener",
@@ -135,7 +145,7 @@ const BOUNDARIES: &[Boundary] = &[
             "Instant",
             "SystemTime",
         ],
-        why: "kvd-types, kvd-rest, kvd-resp and kvd-redis must not do I/O, start threads or read clocks",
+        why: "kvd-types, kvd-rest, kvd-resp, kvd-redis and kvd-rdb must not do I/O, start threads or read clocks",
     },
 ];
 

@@ -1,20 +1,19 @@
 //! Reads Redis and Valkey snapshots (RDB files) in one pass. Strings and collections are imported. Types that kvd does not
 //! support are parsed only far enough to skip them, and are counted. A mirror also reads single values, as DUMP returns them.
 
-mod collection;
-mod input;
-mod packed;
-mod stream;
+mod file;
+mod lines;
 
 use std::ops::RangeInclusive;
 use std::{io, iter};
 
 use kvd_client::{Bytes, Key, Set};
+use kvd_rdb::{Encoding, Input as _, damaged, is_valkey_version, split_payload};
 use kvd_rest::collections::Line;
 use kvd_types::{Database, Ttl};
 
-use self::collection::{Collection, Encoding};
-use self::input::{Input, crc64, damaged};
+use self::file::FileInput;
+use self::lines::Collection;
 use super::detect::TAKE_REDIS_SNAPSHOT;
 use super::item::{Record, Records, Text, bad};
 use super::omitted::{Partial, SkippedCounts};
@@ -46,18 +45,16 @@ pub(crate) fn replicated_records(text: Text) -> Records {
     Snapshot { may_skip_keys: false, ..Snapshot::new("the source's snapshot".to_owned(), text) }.into_records()
 }
 
-/// Returns the records of a DUMP payload, which consists of a type, a value, 2 bytes of version and 8 bytes of checksum.
-pub(crate) fn dumped_records(database: u8, key: Vec<u8>, payload: Bytes, ttl: Ttl, is_valkey: bool) -> Records {
+/// Returns the records of a DUMP payload.
+pub(crate) fn dumped_records(database: u8, key: Vec<u8>, payload: Bytes, ttl: Ttl) -> Records {
     let file = format!("the source's DUMP of `{}`", escape(&key));
-    let body = match payload.split_last_chunk() {
-        Some((body, sum)) if body.len() > 2 && u64::from_le_bytes(*sum) == crc64(body) => body,
-        _ => return Box::new(iter::once(Err(bad(&file, "checksum mismatch: the value is damaged")))),
+    let Some((value, version)) = split_payload(&payload) else {
+        return Box::new(iter::once(Err(bad(&file, "checksum mismatch: the value is damaged"))));
     };
 
-    let (value, version) = body.split_at(body.len() - 2);
     let mut snapshot = Snapshot {
-        version: u16::from_le_bytes([version[0], version[1]]).into(),
-        is_valkey,
+        version: version.into(),
+        is_valkey: is_valkey_version(version),
         current: database.into(),
         may_skip_keys: false,
         ..Snapshot::new(file, Box::new(io::Cursor::new(payload.slice_ref(value))))
@@ -116,20 +113,20 @@ const HASH_TEMPLATE_TYPES: RangeInclusive<u8> = 29..=32;
 
 /// Why reading stopped before the end of the snapshot.
 enum Stop {
-    Damaged(io::Error),
+    Damaged(kvd_rdb::Error),
     /// The file is intact, but partial or in a newer format.
     Rejected(Failure),
 }
 
-impl From<io::Error> for Stop {
-    fn from(error: io::Error) -> Stop {
+impl From<kvd_rdb::Error> for Stop {
+    fn from(error: kvd_rdb::Error) -> Stop {
         Stop::Damaged(error)
     }
 }
 
 struct Snapshot {
     file: String,
-    input: Input,
+    input: FileInput,
     version: u32,
     /// Whether the snapshot is the start of an append-only file, so that commands may follow it.
     is_aof: bool,
@@ -150,7 +147,7 @@ impl Snapshot {
     fn new(file: String, text: Text) -> Snapshot {
         Snapshot {
             file,
-            input: Input::new(text),
+            input: FileInput::new(text),
             version: 0,
             is_aof: false,
             partial: Partial::default(),
@@ -175,7 +172,7 @@ impl Snapshot {
     }
 
     /// Returns the next line of the current collection, or `None` if no collection is being read.
-    fn next_line(&mut self) -> io::Result<Option<Line>> {
+    fn next_line(&mut self) -> kvd_rdb::Result<Option<Line>> {
         let Some(collection) = &mut self.collection else { return Ok(None) };
         let line = collection.next_line(&mut self.input)?;
         if line.is_none() {
@@ -355,7 +352,7 @@ impl Snapshot {
     }
 
     /// Skips a value that kvd cannot store. Returns the name of its type, or `None` if the type is unknown.
-    fn skip_value(&mut self, kind: u8) -> io::Result<Option<&'static str>> {
+    fn skip_value(&mut self, kind: u8) -> kvd_rdb::Result<Option<&'static str>> {
         match kind {
             7 => self.skip(&[Part::Number, Part::OfModule]).map(|()| Some("module value")),
             28 if !self.is_valkey => self.skip_array().map(|()| Some("array")),
@@ -363,7 +360,7 @@ impl Snapshot {
         }
     }
 
-    fn skip_array(&mut self) -> io::Result<()> {
+    fn skip_array(&mut self) -> kvd_rdb::Result<()> {
         let elements = self.input.number()?;
         let has_insert_position = self.input.number()? != 0;
         self.skip(if has_insert_position { &[Part::Number] } else { &[] })?;
@@ -381,11 +378,11 @@ impl Snapshot {
     }
 
     /// Reads a count, then skips that many repetitions of `parts`.
-    fn skip_each(&mut self, parts: &[Part]) -> io::Result<()> {
+    fn skip_each(&mut self, parts: &[Part]) -> kvd_rdb::Result<()> {
         (0..self.input.number()?).try_for_each(|_| self.skip(parts))
     }
 
-    fn skip(&mut self, parts: &[Part]) -> io::Result<()> {
+    fn skip(&mut self, parts: &[Part]) -> kvd_rdb::Result<()> {
         for part in parts {
             match part {
                 Part::Number => drop(self.input.number()?),
@@ -511,11 +508,10 @@ mod tests {
 
     /// Appends a version and a valid checksum to a type and a value, and decodes the result.
     fn read_dumped(value: &[u8], damage: u8) -> Result<Vec<Record>, String> {
-        let mut payload = [value, &[12, 0]].concat();
-        payload.extend(crc64(&payload).to_le_bytes());
+        let mut payload = kvd_rdb::seal_payload(value.to_vec(), 12);
         payload[0] ^= damage;
 
-        let records = dumped_records(3, b"k".to_vec(), payload.into(), Ttl::None, false);
+        let records = dumped_records(3, b"k".to_vec(), payload.into(), Ttl::None);
         records.collect::<Result<_, _>>().map_err(|failure| failure.error.unwrap().to_string())
     }
 

@@ -31,9 +31,6 @@ const GROUP_BYTES_MAX: u64 = 1 << 20;
 /// The size that is assumed for each key of a store without MEMORY USAGE.
 const ASSUMED_BYTES: u64 = 16 << 10;
 
-/// The first RDB version in which Valkey's types differ from those of Redis.
-const VALKEY_RDB_VERSION_MIN: u16 = 80;
-
 /// A kvd store, which runs Redis commands over HTTP.
 pub(in crate::run::mirror) struct Kvd {
     pub(super) client: Client,
@@ -212,16 +209,10 @@ impl Store<'_> {
         let decode = |(name, dumped): (&Name, Option<(Bytes, Ttl)>)| {
             let (payload, ttl) = dumped?;
             let bytes = payload.len() as u64;
-            let is_valkey = has_valkey_format(&payload);
-            Some(Value { records: dumped_records(name.db, name.key.clone(), payload, ttl, is_valkey), bytes })
+            Some(Value { records: dumped_records(name.db, name.key.clone(), payload, ttl), bytes })
         };
         Ok(iter::zip(names, self.read_with_expiry("DUMP", names).await?).map(decode).collect())
     }
-}
-
-/// Checks the RDB version of a DUMP payload, which ends with 2 bytes of version and 8 bytes of checksum.
-fn has_valkey_format(payload: &[u8]) -> bool {
-    payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) >= VALKEY_RDB_VERSION_MIN)
 }
 
 /// The records of one key, and the number of bytes that were read for them.
