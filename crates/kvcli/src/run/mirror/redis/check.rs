@@ -223,7 +223,7 @@ impl Report {
             first.call(&["SCAN", "0", "COUNT", "1"]).await
         };
         self.add_obstacle(reading.await)?;
-        if !source.features.has_dump {
+        if !source.features.has_dump && !source.is_kvd() {
             let cause = if source.has_hash_templates() { "has hash templates" } else { "refuses DUMP" };
             self.notes.push(format!("the source {cause}, so the mirror reads its keys with ordinary commands"));
         }

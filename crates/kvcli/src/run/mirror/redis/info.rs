@@ -60,6 +60,10 @@ impl Info {
         !self.text("valkey_version").is_empty()
     }
 
+    pub(super) fn is_kvd(&self) -> bool {
+        !self.text("kvd_version").is_empty()
+    }
+
     pub(super) fn major_version(&self) -> Option<u32> {
         self.text("redis_version").split('.').next()?.parse().ok()
     }

@@ -165,7 +165,8 @@ impl Primaries {
         let key = MIRROR_KEY.as_bytes();
         let replies =
             self.run(0, &["DUMP", "MEMORY USAGE", "PEXPIRETIME"].map(|name| Request::new(name, key, &[]))).await?;
-        let has_dump = !is_refusal(&replies[0]) && !self.has_hash_templates();
+        // kvd's DUMP rejects a large collection, whereas ordinary commands read it in pages.
+        let has_dump = !is_refusal(&replies[0]) && !self.has_hash_templates() && !self.is_kvd();
 
         // Without DUMP, no other command reads the expiry of a field, so a missing permission must fail later.
         let mut has_field_expiry = false;
@@ -181,6 +182,10 @@ impl Primaries {
 
     pub(super) fn is_cluster(&self) -> bool {
         !self.members.is_empty()
+    }
+
+    pub(super) fn is_kvd(&self) -> bool {
+        self.nodes.iter().any(|node| node.info.is_kvd())
     }
 
     pub(super) fn has_hash_templates(&self) -> bool {
