@@ -60,7 +60,8 @@ WEED ?= $(call program,weed)
 
 test-commands: debug-build ## Compare random commands with Redis 7.4 (more with SEEDS=0..100), and COMMAND with Valkey, and check the cases of bench-commands
 	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
-		$(CARGO) test --locked --test operations -- --ignored against_redis
+		REDIS_8_SERVER=$(abspath $(call program,redis-8.8)) VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) \
+		$(CARGO) test --locked --test operations -- --ignored against_redis round_trips
 	VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) $(CARGO) test --locked --test server -- --ignored agree_with_valkey
 	$(PYTHON) bench/commands.py --check --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/bench-commands
 

@@ -29,6 +29,7 @@ STRINGS = [
     Case("MSET {key} {value} {neighbour} {value}", Effect.UPDATES),
     Case("MSETEX 2 {key} {value} {neighbour} {value} EX 3600", Effect.ALTERS),
     Case("MSETNX {destination} {value} {unique} {value}", Effect.PER_KEY),
+    Case("RESTORE {key} 0 {payload} REPLACE", Effect.UPDATES),
     Case("APPEND {key} {unique}", Effect.ALTERS),
     Case("SETRANGE {key} 16 {unique}", Effect.ALTERS),
     Case("GETDEL {key}", Effect.PER_KEY),
@@ -60,6 +61,7 @@ METADATA = [
 ]
 
 WHOLE_KEYS = [
+    Case("DUMP {key}"),
     Case("COPY {key} {destination}", Effect.PER_KEY),
     Case("RENAME {key} {destination}", Effect.PER_KEY),
     Case("RENAMENX {key} {destination}", Effect.PER_KEY),

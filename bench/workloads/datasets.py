@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from harness.rdb import string_payload
 from harness.resp import encode
 
 from .scripts import SCRIPTS, sha
@@ -79,7 +80,7 @@ VARIABLES: dict[str, Callable[[Shape, int], object]] = {
 
 
 def bulk(word: object) -> bytes:
-    text = str(word).encode()
+    text = word if isinstance(word, bytes) else str(word).encode()
     return b"$%d\r\n%s\r\n" % (len(text), text)
 
 
@@ -110,6 +111,8 @@ def expand(template: str, shape: Shape, count: int) -> Iterator[bytes]:
             if word in VARIABLES:
                 pattern += b"%s"
                 columns.append(column(shape, word, count))
+            elif word == "{payload}":
+                pattern += bulk(string_payload(b"v" * shape.size)).replace(b"%", b"%%")
             else:
                 pattern += bulk(constants[word] if word.startswith("{") else word).replace(b"%", b"%%")
 

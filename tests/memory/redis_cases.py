@@ -4,8 +4,11 @@ import hashlib
 import re
 from typing import Unpack
 
+from harness.rdb import compressed_list_payload
+from harness.resp import encode
+
 from .case import Case, Options, redis
-from .templates import MANY
+from .templates import MANY, key
 
 EXEMPT = {"shutdown": "it stops the server"}
 
@@ -31,7 +34,7 @@ LARGE_REPLIES = """
     georadius_ro @geo 13 52 500 km asc; georadiusbymember @geo MEMBER1 500 km; georadiusbymember_ro @geo MEMBER1 500 km
     xrange @stream - +; xrevrange @stream + -; xread streams @stream 0; xreadgroup group busy consumer streams @stream 0
     xpending @stream busy - + MANY; xclaim @stream busy other 0 [#-0]4000; xautoclaim @stream busy other 0 0 count 4000
-    xinfo stream @stream full count 0
+    xinfo stream @stream full count 0; dump @stream
     eval 'return redis.call("lrange",KEYS[1],0,-1)' 1 @list; eval_ro 'return string.rep("x",4000000)' 0
 """
 
@@ -125,6 +128,15 @@ def table(kind: str, templates: str, **options: Unpack[Options]) -> list[Case]:
     return cases
 
 
+def restore(name: str, elements: int, element_bytes: int) -> Case:
+    """Returns a case that restores a list from a payload which is a small fraction of the list's size."""
+
+    def build() -> list[bytes]:
+        return [encode("restore", key("new"), 0, compressed_list_payload(elements, element_bytes), "replace")]
+
+    return Case(name, ("restore @new",), build, is_http=False)
+
+
 REDIS_CASES = [
     *table("reply", LARGE_REPLIES),
     *table("value", LARGE_VALUES),
@@ -139,6 +151,9 @@ REDIS_CASES = [
     *table("key", "get LONG; set newLONG v; del newLONG; keys LONG", depth=70),
     redis("quit-pipeline", *["get @small"] * 1000, "quit", clients=100),
     redis("scan-page", "scan 0 count 1000", "scan 0", "randomkey", clients=100, depth=10),
+    redis("dump-paged", "dump @paged"),
+    restore("restore-value", 1, 4_000_000),
+    restore("restore-members", 10_000, 400),
     redis("set-huge", "set @new HUGE", clients=4),
     redis("lcs-paged", "lcs @paged k0 len", errors="CROSSSLOT"),
     redis("mget-huge", "mget [@paged]30", clients=2),

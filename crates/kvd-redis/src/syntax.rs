@@ -54,7 +54,7 @@ impl Kind {
             "pattern" => Kind::Pattern,
             "unix-time-seconds" | "unix-time-milliseconds" => Kind::UnixTime,
             "seconds" | "milliseconds" | "cursor" | "count" | "decrement" | "offset" | "start" | "end" | "index"
-            | "min-match-len" | "destination-db" | "protover" | "client-id" => Kind::Integer,
+            | "min-match-len" | "destination-db" | "protover" | "client-id" | "ttl" | "frequency" => Kind::Integer,
             _ => Kind::String,
         }
     }

@@ -484,7 +484,7 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
     for (at, outcome) in outcomes {
         let key = &operation.keys[at].key;
         let before = entries[at].as_ref();
-        let (pending, collection, edits, ttl) = match outcome {
+        let (pending, collection, edits, end) = match outcome {
             Changed::Deleted => {
                 delete(keys, key, true)?;
                 continue;
@@ -516,15 +516,21 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
                 let Some(Entry { collection: Some(base), revision, .. }) = before else {
                     unreachable!("only an existing collection is edited")
                 };
-                (pending_collection(keys, key, base.clone(), *revision), collection, edits, Ttl::Keep)
+                let end = PendingExpiry::Requested(Ttl::Keep);
+                (pending_collection(keys, key, base.clone(), *revision), collection, edits, end)
             }
-            Changed::Created { collection, edits } => {
-                (PendingCollection::unedited(collection.clone(), None), collection, edits, Ttl::Default)
+            Changed::Created { collection, edits, ttl } => {
+                // A requested expiry would add the notification `expire`, which the operation does not send by itself.
+                let end = match ttl {
+                    Ttl::Default => PendingExpiry::Requested(ttl),
+                    _ => PendingExpiry::Copied(keys.moment().expiry(ttl, None)),
+                };
+                (PendingCollection::unedited(collection.clone(), None), collection, edits, end)
             }
         };
 
         let pending = pending.then(collection, edits, operation.adds_data);
-        keys.write(key, Write::Collection { pending, end: PendingExpiry::Requested(ttl) })?;
+        keys.write(key, Write::Collection { pending, end })?;
         keys.tally().sets += 1;
     }
 

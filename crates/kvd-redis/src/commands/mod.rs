@@ -6,6 +6,7 @@ mod cluster;
 mod conditional;
 mod connection;
 mod diagnostics;
+mod dump;
 mod expiry;
 mod geo;
 mod hashes;
@@ -40,6 +41,7 @@ const TABLES: &[&[CommandSpec]] = &[
     conditional::COMMANDS,
     connection::COMMANDS,
     diagnostics::COMMANDS,
+    dump::COMMANDS,
     expiry::COMMANDS,
     geo::COMMANDS,
     hashes::COMMANDS,

@@ -9,12 +9,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use crate::dumps::{dump, restore};
 use crate::families::{Exchange, FAMILIES, Family, Side};
 use crate::generator::{KEYS, round};
 use crate::reply::{Protocol, Reply};
 use crate::servers::{Server, Wrapper};
 use crate::store::{Store, definition};
-use crate::{Request, Target, show, words};
+use crate::{Request, Target, read_all, show, words};
 
 /// The number of differences after which a test stops.
 const DIFFERENCES_MAX: usize = 8;
@@ -88,15 +89,18 @@ fn compare_round(family: &Family, seed: u64, kvd: &mut dyn Target, redis: &mut d
     }
 
     for key in KEYS {
-        let read_all = match &compare_request(family, &words(&format!("TYPE {key}")), kvd, redis)?.to_string()[..] {
-            "+hash" => format!("HGETALL {key}"),
-            "+set" => format!("SMEMBERS {key}"),
-            "+list" => format!("LRANGE {key} 0 -1"),
-            "+zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
-            "+stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
-            _ => continue,
-        };
-        compare_request(family, &words(&read_all), kvd, redis)?;
+        let kind = compare_request(family, &words(&format!("TYPE {key}")), kvd, redis)?;
+        // The bytes of a HyperLogLog may differ in its cached count.
+        let Some(read_all) = read_all(key, &kind).filter(|request| request[0] != b"GET") else { continue };
+        compare_request(family, &read_all, kvd, redis)?;
+
+        // Each server must get the same data from the other's payload.
+        let ours = dump(kvd, key);
+        let theirs = dump(redis, key);
+        for reply in [restore(kvd, key, &theirs), restore(redis, key, &ours)] {
+            assert_eq!(reply, "+OK", "{}, seed {seed}, {key}", family.name);
+        }
+        compare_request(family, &read_all, kvd, redis).map_err(|difference| format!("after RESTORE, {difference}"))?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use fastrand::Rng;
 
 use crate::families::Family;
 use crate::store::definition;
-use crate::{Request, words};
+use crate::{Request, from_hex, words};
 
 /// The keys that a family's commands use most of the time.
 pub(crate) const KEYS: [&str; 4] = ["k0", "k1", "k2", "k3"];
@@ -28,6 +28,9 @@ const SETUP: [&str; 7] = [
     "XADD stream 1-1 m1 1",
 ];
 const TYPED_KEYS: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
+
+/// Marks a binary argument, which follows in hexadecimal.
+pub(crate) const HEX_PREFIX: &str = "hex:";
 
 /// The numbers of distinct members in successive rounds. The packed form has up to 128.
 const SIZES: [usize; 4] = [5, 20, 150, 600];
@@ -195,7 +198,7 @@ fn expand(mut tokens: &[String], family: &Family, random: &mut Random, request: 
                     Some(name) => (family.argument)(name, random).unwrap_or_else(|| random.argument(name)),
                     None => token.clone(),
                 };
-                request.push(argument.into_bytes());
+                request.push(argument.strip_prefix(HEX_PREFIX).map_or_else(|| argument.as_bytes().to_vec(), from_hex));
                 continue;
             }
         };

@@ -117,7 +117,12 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn redis(protocol: Protocol, wrapper: Wrapper) -> Server {
-        let mut process = Process::start("REDIS_SERVER", "--port 0 --unixsocket socket --save  --locale-collate C");
+        Server::peer("REDIS_SERVER", protocol, wrapper)
+    }
+
+    /// Starts the Redis or Valkey server that an environment variable names.
+    pub(crate) fn peer(variable: &str, protocol: Protocol, wrapper: Wrapper) -> Server {
+        let mut process = Process::start(variable, "--port 0 --unixsocket socket --save  --locale-collate C");
         process.wait_for("Ready to accept connections");
         Server::new(process.connect_to_socket().expect("Redis accepts connections"), process, protocol, wrapper)
     }

@@ -167,11 +167,14 @@ impl Store {
                 }
                 return drop(self.entries.insert(key.to_vec(), entry(value, None)));
             }
-            Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("only operations on strings do this"),
+            Outcome::Overwritten(value, _) => return drop(self.entries.insert(key.to_vec(), entry(value, None))),
+            Outcome::Range(..) => unreachable!("only operations on strings do this"),
             Outcome::Edited { collection, edits } => {
                 (Draft::taking(old_replica.expect("an edited key existed"), &self.account), collection, edits)
             }
-            Outcome::Created { collection, edits } => (Draft::new(collection.kind(), &self.account), collection, edits),
+            Outcome::Created { collection, edits, .. } => {
+                (Draft::new(collection.kind(), &self.account), collection, edits)
+            }
         };
 
         replica.replay(&edits).expect("the edits fit the previous version");

@@ -46,10 +46,11 @@ pub enum Outcome {
         collection: Collection,
         edits: Vec<u8>,
     },
-    /// The key has a new collection, which the edits build from nothing. The key loses any earlier expiry.
+    /// The key has a new collection, which the edits build from nothing. The TTL replaces any earlier expiry.
     Created {
         collection: Collection,
         edits: Vec<u8>,
+        ttl: Ttl,
     },
     /// The key has a new string, and keeps its expiry. If there is a range, the string has changed only within it.
     String(Bytes, Option<Range<usize>>),
@@ -290,9 +291,24 @@ impl<'v> Operands<'v> {
         Ok(string.and_then(ValueRef::string))
     }
 
-    /// Replaces the key's value of any type, as SET does. Only an operation [on strings](super::Properties) may call this.
+    /// Replaces the key's value of any type, as SET does. The operation cannot use the key afterwards.
     pub fn overwrite(&mut self, at: usize, value: Bytes, ttl: Ttl) {
         self.finish_key(at, Outcome::Overwritten(value, ttl));
+    }
+
+    /// Starts a collection that belongs to no key yet, for [`overwrite_collection`](Self::overwrite_collection).
+    pub fn new_draft(&self, kind: Kind) -> Draft<'static> {
+        Draft::new(kind, self.account)
+    }
+
+    /// Works like [`overwrite`](Self::overwrite), with a collection. A draft that does not count as a value deletes the key.
+    pub fn overwrite_collection(&mut self, at: usize, draft: Draft<'_>, ttl: Ttl) {
+        if exists(&draft, self.now_ms) {
+            let (collection, edits) = draft.finish();
+            self.finish_key(at, Outcome::Created { collection, edits, ttl });
+        } else {
+            self.replace(at, Kind::List);
+        }
     }
 
     /// Overwrites a part of the key's string, as SETRANGE does. The write must change the string.
@@ -340,7 +356,7 @@ impl<'v> Operands<'v> {
                 }
                 Change::Created(draft) => {
                     let (collection, edits) = draft.finish();
-                    Outcome::Created { collection, edits }
+                    Outcome::Created { collection, edits, ttl: Ttl::Default }
                 }
             };
             Some((slot.first, outcome))

@@ -11,6 +11,9 @@ use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
 use super::deployments::{eventually, expect, open};
 
+/// The payload of a list with one element. The element makes the checksum consist of letters and digits.
+const PAYLOAD: &str = "\x01\x01\x0532958\x09\0iwcf877V";
+
 struct Example {
     words: Vec<String>,
     depends_on_time: bool,
@@ -27,7 +30,7 @@ fn examples() -> Vec<Example> {
     let parse = |line: &str| {
         let request = line.trim_start_matches(['~', '!', '?', ' ']);
         let marks = &line[..line.len() - request.len()];
-        let words = request.split(' ').map(|word| word.replace('@', "{t}")).collect();
+        let words = request.split(' ').map(|word| word.replace('@', "{t}").replace("PAYLOAD", PAYLOAD)).collect();
         Example {
             words,
             depends_on_time: marks.contains('~'),

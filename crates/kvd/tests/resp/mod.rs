@@ -4,6 +4,7 @@ mod blocking;
 mod client_filters;
 mod collections;
 pub(crate) mod deployments;
+mod dumps;
 mod durable;
 mod every_command;
 mod expiry;

@@ -1,5 +1,6 @@
 //! Describes how to generate the requests of each family of commands, and how to compare their replies.
 
+mod dumps;
 mod geo;
 mod hashes;
 mod hyperloglogs;
@@ -16,6 +17,7 @@ use crate::reply::Reply;
 use crate::{Request, Target};
 
 pub(crate) const FAMILIES: &[Family] = &[
+    dumps::FAMILY,
     geo::FAMILY,
     hashes::FAMILY,
     hyperloglogs::FAMILY,
