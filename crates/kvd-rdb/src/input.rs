@@ -105,17 +105,3 @@ fn decompress_lzf(mut packed: &[u8], length: usize) -> Option<Vec<u8>> {
     }
     (bytes.len() == length).then_some(bytes)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lzf_back_references_may_overlap() {
-        let packed = b"\x02abc\x20\x02\xe0\x01\x02";
-        assert_eq!(decompress_lzf(packed, 16).as_deref(), Some(&b"abcabcabcabcabca"[..]));
-        for (packed, length) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {
-            assert_eq!(decompress_lzf(packed, length), None, "{packed:?}");
-        }
-    }
-}

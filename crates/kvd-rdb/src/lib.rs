@@ -8,7 +8,7 @@
 //! | `output`, `writer` | Writing values |
 //!
 //! The reader trusts no length or count. It does not look for repeated members or unordered IDs, because only the code that
-//! stores the members can find those cheaply.
+//! stores the members can find those cheaply. The tests of RESTORE in `kvd-redis` cover this crate, and fuzz the reader.
 
 mod collection;
 mod input;

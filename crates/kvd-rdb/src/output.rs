@@ -67,7 +67,7 @@ impl Listpack<'_> {
     pub(crate) fn integer(&mut self, number: i64) {
         match number {
             0..0x80 => self.element(&[number as u8], &[]),
-            -0x1000..0x1000 => self.element(&(0xc000 | number as u16 & 0x1fff).to_be_bytes(), &[]),
+            -0x1000..0x1000 => self.element(&(0xc000 | (number as u16 & 0x1fff)).to_be_bytes(), &[]),
             -0x80_0000..0x80_0000 => self.element(&[0xf2], &number.to_le_bytes()[..3]),
             _ => self.element(&[0xf4], &number.to_le_bytes()),
         }
@@ -91,7 +91,7 @@ impl Listpack<'_> {
         let groups = back_length_bytes(length);
         for group in (0..groups).rev() {
             let mark = if group + 1 == groups { 0 } else { 0x80 };
-            self.output.push(mark | (length >> (7 * group)) as u8 & 0x7f);
+            self.output.push(mark | ((length >> (7 * group)) as u8 & 0x7f));
         }
     }
 

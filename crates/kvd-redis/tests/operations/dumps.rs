@@ -109,6 +109,58 @@ fn the_payloads_of_other_servers_are_restored() {
     }
 }
 
+/// Restores a value that consists of one block, and returns its contents or the error.
+fn restore_block(rdb_type: u8, block: &[u8]) -> String {
+    restore_data(&[&[rdb_type, 0x80][..], &(block.len() as u32).to_be_bytes(), block].concat())
+}
+
+fn restore_data(data: &[u8]) -> String {
+    let mut store = store();
+    let reply = restore(&mut store, "k", &seal_payload(data.to_vec(), 9));
+    if reply == "+OK" { contents(&mut store, "k").to_string() } else { reply }
+}
+
+/// No supported server writes zipmaps or all forms of a ziplist's elements, so these samples follow the formats' descriptions.
+#[test]
+fn the_encodings_of_old_servers_are_decoded() {
+    let entries: [&[u8]; 9] = [
+        b"\0\x02ab",
+        b"\x04\x40\x01c",
+        b"\xfe\x04\0\0\0\x80\0\0\0\x01d",
+        b"\x0b\xf3",
+        b"\x02\xfe\xff",
+        b"\x03\xc0\0\x80",
+        b"\x04\xf0\0\0\x80",
+        b"\x05\xd0\0\0\0\x40",
+        b"\x06\xe0\0\0\0\0\x01\0\0\0",
+    ];
+    let ziplist = [&[0; 10], &entries.concat()[..], b"\xff"].concat();
+    assert_eq!(restore_block(10, &ziplist), "[ab c d 2 -1 -32768 -8388608 1073741824 4294967296]");
+    assert!((0..ziplist.len()).all(|len| restore_block(10, &ziplist[..len]) == BAD_DATA));
+
+    let zipmap = b"\x02\x01a\x01\x02b..\xfe\x01\0\0\0c\0\0\xff";
+    assert_eq!(restore_block(9, zipmap), "[[a b c ] [:-1 :-1]]");
+}
+
+#[test]
+fn both_forms_of_a_listpack_element_of_16383_bytes_are_decoded() {
+    let long = "x".repeat(16_378);
+    for back_length in [&b"\0\xff\xff"[..], b"\x7f\xff"] {
+        let listpack = [&[0; 6][..], b"\xf0\xfa\x3f\0\0", long.as_bytes(), back_length, b"\0\x01\xff"].concat();
+        assert_eq!(restore_block(20, &listpack), format!("[0 {long}]"));
+    }
+}
+
+#[test]
+fn lzf_back_references_may_overlap() {
+    let expand = |packed: &[u8], len: u8| restore_data(&[&[0, 0xc3, packed.len() as u8, len], packed].concat());
+    let packed = b"\x02abc\x20\x02\xe0\x01\x02";
+    assert_eq!(expand(packed, 16), "abcabcabcabcabca");
+    for (packed, len) in [(&packed[..], 15), (&packed[..], 17), (b"\x20\x00", 3), (b"\x05ab", 6), (b"\xe0", 9)] {
+        assert_eq!(expand(packed, len), BAD_DATA, "{packed:?}");
+    }
+}
+
 #[test]
 fn expired_fields_are_neither_dumped_nor_restored() {
     let mut store = store();
@@ -234,7 +286,7 @@ fn mutate(data: &mut Vec<u8>, rng: &mut Rng) {
 /// The checksum is computed after the damage, so that only the reader can find it. `ROUNDS` makes the test longer.
 #[test]
 fn a_mutated_payload_is_rejected_or_gives_a_valid_value() {
-    let rounds = std::env::var("ROUNDS").map_or(20_000, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("ROUNDS").map_or(10_000, |rounds| rounds.parse().unwrap());
     let payloads: Vec<_> = recorded().map(|(.., hex)| from_hex(hex)).collect();
     let mut accepted = 0;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::dumps::{contents, dump, restore};
-use crate::families::FAMILIES;
+use crate::families::{FAMILIES, Family};
 use crate::generator::{KEYS, round};
 use crate::reply::{Protocol, Reply};
 use crate::servers::{Server, Wrapper};
@@ -28,9 +28,17 @@ fn extreme_values() -> Vec<Request> {
 }
 
 /// Creates keys on `source`, and checks that they are the same after a trip to `other`. Returns the types that made the trip.
-fn travel(requests: &[Request], source: &mut Server, other: &mut Server, has_valkey: bool) -> Vec<String> {
+fn travel(
+    family: &Family,
+    requests: &[Request],
+    source: &mut Server,
+    other: &mut Server,
+    has_valkey: bool,
+) -> Vec<String> {
     for request in requests {
-        source.call(request);
+        if (family.is_defined)(request, source) {
+            source.call(request);
+        }
     }
 
     let mut kinds = Vec::new();
@@ -45,7 +53,7 @@ fn travel(requests: &[Request], source: &mut Server, other: &mut Server, has_val
         let reply = restore(other, key, &payload);
         assert_eq!(reply == "+OK", !is_foreign(&payload), "{key}: {reply}");
         if payload[0] == VALKEY_EXPIRING_HASH {
-            assert!(contents(other, key) == original, "{key} differs in kvd");
+            assert_eq!(contents(other, key).to_string(), original.to_string(), "{key}");
         } else if !is_foreign(&payload) {
             assert_eq!(restore(source, "copy", &dump(other, key)), "+OK", "{key}");
             let copy = contents(source, "copy");
@@ -59,8 +67,8 @@ fn travel(requests: &[Request], source: &mut Server, other: &mut Server, has_val
 #[test]
 #[ignore = "needs Redis and Valkey: make test-commands"]
 fn payloads_make_the_round_trip_through_both_peers() {
-    let mut rounds = vec![extreme_values()];
-    rounds.extend(FAMILIES.iter().flat_map(|family| (1..4).map(|seed| round(family, seed))));
+    let mut rounds = vec![(&FAMILIES[0], extreme_values())];
+    rounds.extend(FAMILIES.iter().flat_map(|family| (1..4).map(move |seed| (family, round(family, seed)))));
 
     for variable in ["REDIS_8_SERVER", "VALKEY_SERVER"] {
         let mut kvd = Server::kvd(Protocol::Resp2, Wrapper::Plain);
@@ -70,9 +78,9 @@ fn payloads_make_the_round_trip_through_both_peers() {
 
         let has_valkey = variable == "VALKEY_SERVER";
         let mut kinds = BTreeSet::new();
-        for requests in &rounds {
-            kinds.extend(travel(requests, &mut kvd, &mut peer, has_valkey));
-            travel(requests, &mut peer, &mut kvd, has_valkey);
+        for (family, requests) in &rounds {
+            kinds.extend(travel(family, requests, &mut kvd, &mut peer, has_valkey));
+            travel(family, requests, &mut peer, &mut kvd, has_valkey);
         }
         assert_eq!(Vec::from_iter(kinds), ["+hash", "+list", "+set", "+stream", "+string", "+zset"]);
     }
