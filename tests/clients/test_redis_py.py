@@ -187,7 +187,6 @@ def test_server_commands(client: redis.Redis) -> None:
 
     with pytest.raises(redis.ResponseError, match="unknown command"):
         client.execute_command("NOSUCH")  # type: ignore[no-untyped-call]
-    with pytest.raises(redis.ResponseError, match="kvd does not support functions"):
-        client.function_list()
+    assert client.function_list() == []
     with pytest.raises(redis.ResponseError, match="DB index is out of range"):
         client.select(16)

@@ -13,7 +13,7 @@ from .templates import MANY, key
 EXEMPT = {"shutdown": "it stops the server"}
 
 # These commands have subcommands.
-CONTAINERS = "acl client cluster command config latency memory module object pubsub script slowlog xgroup xinfo"
+CONTAINERS = "acl client cluster command config function latency memory module object pubsub script slowlog xgroup xinfo"
 
 LARGE_REPLIES = """
     get @paged; getrange @paged 1 -2; substr @value 1 -2; getex @paged persist; getdel @paged; getset @value x
@@ -100,20 +100,25 @@ PIPELINES = """
     client setname MEMBER; client setinfo lib-name MEMBER; client kill id 999999999; client unblock 999999999
     command count; config resetstat; config set slowlog-max-len 128; latency doctor; latency latest; latency history command
     pubsub channels; pubsub shardchannels; pubsub numpat; unsubscribe a; punsubscribe a; sunsubscribe a
-    slowlog len; slowlog reset; script flush
+    slowlog len; slowlog reset; script flush; function flush; function stats
 """
 
 # Each of these commands needs a certain state or mode, and is as useful for this test if it fails.
 FALLIBLE_PIPELINES = """
     asking; auth KILOBYTE; client caching yes; script kill; object freq @list; object idletime @list; swapdb 1 2
     cluster info; cluster keyslot KILOBYTE; cluster myid; cluster nodes; cluster shards; cluster slots
-    xgroup create @stream KILOBYTE 0
+    xgroup create @stream KILOBYTE 0; function kill; function delete KILOBYTE
 """
 
 LONG_REPLY_PIPELINES = "command; command docs; command list; client list; config get *; info everything; slowlog get 128"
 
 SCRIPT = 'return redis.call("get",KEYS[1])'
 SCRIPT_SHA = hashlib.sha1(SCRIPT.encode()).hexdigest()
+
+LIBRARY = (
+    '#!lua name=l\nredis.register_function{function_name="f", flags={"no-writes"}, callback=function(KEYS) ' + SCRIPT + " end}"
+)
+LOAD_LIBRARY = f"function load replace '{LIBRARY}'"
 
 NOT_WITH_PARTITIONS = "ERR .* is not available in a partitioned store"
 SUBSCRIPTION_LIMIT = "OOM the subscriptions of all clients"
@@ -159,6 +164,11 @@ REDIS_CASES = [
     redis("mget-huge", "mget [@paged]30", clients=2),
     redis("evalsha-reply", f"script load '{SCRIPT}'", f"evalsha {SCRIPT_SHA} 1 @paged"),
     redis("evalsha_ro-reply", f"script load '{SCRIPT}'", f"evalsha_ro {SCRIPT_SHA} 1 @paged"),
+    redis("script-show-reply", f"script load '{SCRIPT}'", f"script show {SCRIPT_SHA}", clients=100, depth=100),
+    redis("fcall-reply", LOAD_LIBRARY, "fcall f 1 @paged"),
+    redis("fcall_ro-reply", LOAD_LIBRARY, "fcall_ro f 1 @paged"),
+    redis("function-list-reply", f"function load replace '{LIBRARY} --MEGABYTE'", "function list withcode", "function dump"),
+    redis("function-restore-value", "function restore VALUE", errors="ERR"),
     redis("script-load-distinct", *(f"script load --{number}LONG" for number in range(2000)), clients=1),
     # A client that stops in the middle of its last request leaves its transaction queued.
     redis("exec-values", "multi", *["set @new MEGABYTE"] * 4, "exec"),

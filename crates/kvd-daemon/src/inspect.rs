@@ -14,7 +14,7 @@ use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, Piece,
     RealDisk, ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
-use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage};
+use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage, read_libraries, replicated_libraries, write_libraries};
 use kvd_types::collections::{Damaged, Edit, Section, decode};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
@@ -41,6 +41,7 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
 
     let mut found = CountingLoader::default();
     let checked = kvd_journal::check(disk, &mut found).map_err(|error| explain_damage(error, dir))?;
+    let libraries = read_libraries(dir)?.libraries().len();
     let Checked { epoch, report, .. } = &checked;
     let CountingLoader { keys, puts, deletes } = found;
 
@@ -53,6 +54,9 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     print_line(&format!("journal    {} segments, {} bytes", report.segments, report.journal_bytes))?;
     print_line(&format!("replayed   {} commits: {puts} puts, {deletes} deletes and clears", report.batches))?;
     print_line(&format!("revision   {}", report.last))?;
+    if libraries > 0 {
+        print_line(&format!("libraries  {libraries}"))?;
+    }
     print_log_end(report)?;
     print_line("ok")?;
     Ok(ExitCode::SUCCESS)
@@ -195,6 +199,12 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
 
     let later = if is_cut || gap.is_some() { "; any later commits are lost" } else { ": nothing is missing" };
     print_line(&format!("saved      everything up to revision {last}{later}"))?;
+
+    let libraries = of_member.as_ref().map_or_else(|| read_libraries(dir), |(_, tokens)| replicated_libraries(tokens));
+    match libraries {
+        Ok(catalog) => write_libraries(to, &catalog).context("cannot save the function libraries")?,
+        Err(why) => print_line(&format!("libraries  not saved, so load them again: {}", why.root_cause()))?,
+    }
     if let Some((keys, tokens)) = of_member {
         member::print_differences(keys, &tokens)?;
     }

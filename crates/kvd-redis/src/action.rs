@@ -88,13 +88,17 @@ pub enum Action<'r> {
     Blocking(Box<BlockingCommand<'r>>),
     /// SORT or SORT_RO with a pattern that names other keys.
     Sort(Box<Sort<'r>>),
-    /// EVAL, EVALSHA and their read-only variants.
+    /// EVAL, EVALSHA, FCALL and their read-only variants.
     Eval(Eval<'r>),
+    Function(Function<'r>),
     /// SCRIPT LOAD, with the script's source.
     ScriptLoad(&'r [u8]),
     /// SCRIPT EXISTS, with the SHA-1 digests to look up.
     ScriptExists(Vec<&'r [u8]>),
+    /// SCRIPT SHOW, with a SHA-1 digest.
+    ScriptShow(&'r [u8]),
     ScriptFlush,
+    /// SCRIPT KILL or FUNCTION KILL.
     ScriptKill,
     Multi,
     Exec,
@@ -377,13 +381,58 @@ pub struct Sort<'r> {
     pub stays_in_slot: bool,
 }
 
+/// A subcommand of FUNCTION.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Function<'r> {
+    Load {
+        source: &'r [u8],
+        policy: Policy,
+    },
+    Restore {
+        payload: &'r [u8],
+        policy: Policy,
+    },
+    /// FUNCTION DELETE, with the name of a library.
+    Delete(&'r [u8]),
+    Flush,
+    List {
+        pattern: Option<&'r [u8]>,
+        with_code: bool,
+    },
+    Dump,
+    Stats,
+}
+
+impl Function<'_> {
+    pub fn changes_libraries(self) -> bool {
+        !matches!(self, Function::List { .. } | Function::Dump | Function::Stats)
+    }
+}
+
+/// The policy of FUNCTION RESTORE for existing libraries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    Append,
+    Replace,
+    Flush,
+}
+
+/// How a request identifies its script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Text,
+    /// The SHA-1 digest of the text, in hexadecimal.
+    Digest,
+    /// The name of a function.
+    Function,
+}
+
 /// A request to run a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eval<'r> {
-    /// The script's source, or its SHA-1 digest in hexadecimal.
+    /// The script, in the form that `source` names.
     pub script: &'r [u8],
-    /// Whether `script` is a digest rather than source code.
-    pub is_digest: bool,
+    pub source: Source,
     pub is_read_only: bool,
     /// The keys, followed by the other arguments.
     pub(crate) words: Vec<&'r [u8]>,

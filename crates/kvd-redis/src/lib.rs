@@ -37,8 +37,8 @@ mod syntax;
 
 pub use action::{
     Action, BlockingCommand, ClientAttribute, ClientCondition, ClientFilter, ClientType, Cluster, CommandFilter,
-    Credentials, Diagnostics, Eval, Hello, Kill, Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking,
-    TrackingMode, TrackingOptions, Unblock, Wait,
+    Credentials, Diagnostics, Eval, Function, Hello, Kill, Messages, Naming, Policy, ReplyMode, Scan, Sort, Source,
+    TimeoutArgument, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
 };
 pub use commands::{COMMANDS, GET, find, lookup, unknown};
 pub use encoder::TransactionEncoder;

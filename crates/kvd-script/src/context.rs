@@ -16,8 +16,27 @@ pub(crate) const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The chunk name under which kvd's own Lua code appears in error messages.
 pub(crate) const OWN_CHUNK: &str = "=kvd_sandbox";
 
+/// The kind of a client's code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Chunk {
+    Script,
+    Library,
+}
+
+impl Chunk {
+    /// Returns the name under which such code appears in error messages.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Chunk::Script => "user_script",
+            Chunk::Library => "user_function",
+        }
+    }
+}
+
 pub(crate) struct Context {
     pub(crate) limits: Limits,
+    /// The kind of the code that is being compiled or run.
+    pub(crate) chunk: Cell<Chunk>,
     /// The sequence number of the current run. Libraries use it to detect settings left over from an earlier run.
     pub(crate) run_number: Cell<u64>,
     /// Whether the script has selected RESP3 with `redis.setresp` in this run.
@@ -36,6 +55,7 @@ impl Context {
     pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<Context> {
         Ok(Context {
             limits: Limits::new(lua, host, memory_bytes_max)?,
+            chunk: Cell::new(Chunk::Script),
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),
             random: Cell::new(0),
@@ -64,7 +84,8 @@ impl Context {
     #[cold]
     pub(crate) fn throw(&self, lua: &Lua, fault: Fault, level: usize) -> Error {
         let with_location = |message: String| {
-            let location = script_line(lua, level + 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
+            let chunk = self.chunk.get().name();
+            let location = script_line(lua, level + 1).map(|line| format!("{chunk}:{line}: ")).unwrap_or_default();
             lua.create_string(location + &message).map(Value::String)
         };
 

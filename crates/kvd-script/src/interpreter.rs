@@ -1,8 +1,9 @@
-//! Compiles and runs scripts in a Lua state. The state is created on first use. It is dropped when a run exhausts its
-//! memory, or when cached scripts take up too much of it.
+//! Compiles and runs scripts and functions in a Lua state. The state is created on first use. It is dropped when a run
+//! exhausts its memory, or when cached scripts take up too much of it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
 
-use crate::context::{Context, cause, script_line};
+use crate::context::{Chunk, Context, cause, script_line};
 use crate::convert::{self, Fields};
 use crate::fault::{Fault, Outcome, fail};
+use crate::function::{self, Callee, Loader, Registration};
 use crate::limits::SMALL_STATE_BYTES_MAX;
 use crate::native::{self, Call, Text, until_nul};
 use crate::run::{Failure, Host, Run};
@@ -57,7 +59,9 @@ impl Interpreter {
         if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX && script.code().len() > SHORT_TEXT_BYTES_MAX {
             return Err(Failure::Time);
         }
-        self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| state.prepare(script))
+        self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| {
+            state.prepare(Chunk::Script, script.digest(), script.code())
+        })
     }
 
     /// Runs a script and appends its result to `reply` as RESP. On failure, `reply` is unchanged.
@@ -65,6 +69,33 @@ impl Interpreter {
         let start = reply.len();
         self.with_state(run.deadline, run.stop.clone(), |state| state.run(script, run, reply))
             .inspect_err(|_| reply.truncate(start))
+    }
+
+    /// Runs a library's code, and returns the functions that it registers.
+    pub fn inspect(&mut self, source: &[u8], deadline: Instant) -> Result<Vec<Registration>, Failure> {
+        let mut registrations = Vec::new();
+        self.with_state(deadline, None, |state| {
+            let functions = state.load_library(Digest::of(source), source)?;
+            registrations.extend(functions.into_iter().map(|(registration, _)| registration));
+            Ok(())
+        })?;
+        Ok(registrations)
+    }
+
+    /// Works like [`run`](Self::run) for a function of a library that has passed [`inspect`](Self::inspect).
+    pub fn call(&mut self, callee: &Callee<'_>, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        let start = reply.len();
+        let result = self.with_state(run.deadline, run.stop.clone(), |state| state.call(callee, run, reply));
+        if let Err(failure) = &result {
+            reply.truncate(start);
+
+            // The run may have been interrupted while it changed a variable of the library, so load the library again.
+            if let Some(state) = self.state.as_mut().filter(|_| !matches!(failure, Failure::Error(_))) {
+                state.libraries.remove(&callee.digest);
+                state.lua.expire_registry_values();
+            }
+        }
+        result
     }
 
     /// Returns the number of bytes that Lua currently has allocated.
@@ -121,13 +152,18 @@ fn printable(text: &[u8]) -> String {
 struct State {
     context: Rc<Context>,
     fields: Rc<Fields>,
-    /// Compiled scripts. They are kept in the Lua registry because mlua supports only 8,000 handles.
+    /// Compiled scripts and libraries. They are kept in the Lua registry because mlua supports only 8,000 handles.
     compiled: BTreeMap<Digest, RegistryKey>,
+    /// The functions of the libraries whose code has run.
+    libraries: BTreeMap<Digest, Vec<RegistryKey>>,
+    loader: Loader,
     /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
-    /// The chunk name of scripts. It is kept alive here because Lua's parser does not protect it from the garbage
-    /// collector.
-    chunk_name: LuaString,
+    /// Whether `globals` may have the entries `KEYS` and `ARGV`, which a function must not see.
+    has_inputs: Cell<bool>,
+    /// The chunk names of scripts and of libraries. They are kept alive here because Lua's parser does not protect them from
+    /// the garbage collector.
+    chunk_names: [LuaString; 2],
     /// Lua's original `load` and `tostring`.
     load: Function,
     tostring: Function,
@@ -146,6 +182,7 @@ impl State {
         let load = stock("load")?;
         let tostring = stock("tostring")?;
         let globals = sandbox::build(&lua, &context, &fields, host)?;
+        let loader = Loader::new(&lua, &context, &globals)?;
 
         let error_line = Rc::new(Cell::new(None));
         let line = Rc::clone(&error_line);
@@ -153,7 +190,8 @@ impl State {
             line.set((1..16).find_map(|level| script_line(lua, level)));
             Ok(error)
         })?;
-        let chunk_name = lua.create_string("@user_script")?;
+        let chunk_name = |chunk: Chunk| lua.create_string(format!("@{}", chunk.name()));
+        let chunk_names = [chunk_name(Chunk::Script)?, chunk_name(Chunk::Library)?];
 
         let hooked = Rc::clone(&context);
         let triggers = HookTriggers::new().every_nth_instruction(context.limits.instructions_between_hooks());
@@ -164,21 +202,35 @@ impl State {
         })?;
 
         lua.set_memory_limit(memory_bytes_max)?;
-        let compiled = BTreeMap::new();
-        Ok(State { context, fields, compiled, globals, chunk_name, load, tostring, note_line, error_line, lua })
+        Ok(State {
+            context,
+            fields,
+            compiled: BTreeMap::new(),
+            libraries: BTreeMap::new(),
+            loader,
+            globals,
+            has_inputs: Cell::new(false),
+            chunk_names,
+            load,
+            tostring,
+            note_line,
+            error_line,
+            lua,
+        })
     }
 
-    /// Compiles and caches a script, unless it is cached already.
-    fn prepare(&mut self, script: &Script) -> Outcome<()> {
-        if self.compiled.contains_key(&script.digest()) {
+    /// Compiles and caches code, unless it is cached already.
+    fn prepare(&mut self, chunk: Chunk, digest: Digest, code: &[u8]) -> Outcome<()> {
+        self.context.chunk.set(chunk);
+        if self.compiled.contains_key(&digest) {
             return Ok(());
         }
 
-        if script.code().len() > SHORT_TEXT_BYTES_MAX {
+        if code.len() > SHORT_TEXT_BYTES_MAX {
             self.context.limits.extend_deadline(COMPILE_ALLOWANCE);
         }
-        let function = self.compile(script.code())?;
-        self.compiled.insert(script.digest(), self.lua.create_registry_value(function)?);
+        let function = self.compile(code)?;
+        self.compiled.insert(digest, self.lua.create_registry_value(function)?);
         Ok(())
     }
 
@@ -198,33 +250,77 @@ impl State {
         };
         let read = native::function(&self.lua, &self.context, Box::new(read))?;
 
-        match self.load.call((read, &self.chunk_name))? {
+        let chunk = self.context.chunk.get();
+        match self.load.call((read, &self.chunk_names[chunk as usize]))? {
             (Some(function), _) => Ok(function),
             (None, error) => {
                 let text = self.describe(&self.context.caught(&self.lua, error)?)?;
-                fail(format!("ERR Error compiling script (new function): {text}"))
+                let what = if chunk == Chunk::Script { "script (new function)" } else { "function" };
+                fail(format!("ERR Error compiling {what}: {text}"))
             }
         }
     }
 
+    /// Runs a library's code, and returns its functions.
+    fn load_library(&mut self, digest: Digest, source: &[u8]) -> Outcome<Vec<(Registration, RegistryKey)>> {
+        self.prepare(Chunk::Library, digest, function::code(source))?;
+        let chunk = self.lua.registry_value(&self.compiled[&digest])?;
+        match self.loader.load(&self.lua, &self.context, &chunk, &self.globals) {
+            Err(Fault::Value(error)) => {
+                fail(format!("ERR Error registering functions: ERR {}", self.describe(&error)?))
+            }
+            loaded => loaded,
+        }
+    }
+
     fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
-        self.prepare(script)?;
+        let digest = script.digest();
+        self.prepare(Chunk::Script, digest, script.code())?;
+        self.make_room_for(run)?;
+
+        self.has_inputs.set(true);
+        self.enter(&self.compiled[&digest], Some(&self.globals), &digest, run, reply)
+    }
+
+    fn call(&mut self, callee: &Callee<'_>, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
+        self.context.chunk.set(Chunk::Library);
+        if !self.libraries.contains_key(&callee.digest) {
+            let functions = self.load_library(callee.digest, callee.source)?;
+            self.libraries.insert(callee.digest, functions.into_iter().map(|(_, function)| function).collect());
+        }
+        self.make_room_for(run)?;
+
+        if self.has_inputs.get() {
+            self.globals.raw_set(KEYS, Value::Nil)?;
+            self.globals.raw_set(ARGV, Value::Nil)?;
+            self.has_inputs.set(false);
+        }
+        let Some(function) = self.libraries[&callee.digest].get(callee.index) else {
+            return fail(format!("ERR the library has not registered the function {}; load it again", callee.name));
+        };
+        self.enter(function, None, &callee.name, run, reply)
+    }
+
+    /// Calls a script or a function, and writes its result. `name` identifies it in an error.
+    fn enter(
+        &self,
+        script: &RegistryKey,
+        globals: Option<&Table>,
+        name: &dyn Display,
+        run: &Run<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Outcome<()> {
         let context = &self.context;
         context.run_number.set(context.run_number.get() + 1);
         context.is_resp3.set(false);
         // Spreads seeds that are close to each other over the generator's 48 bits.
         context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
 
-        self.make_room_for(run)?;
-        let entry = Entry {
-            script: &self.compiled[&script.digest()],
-            handler: &self.note_line,
-            globals: &self.globals,
-            inputs: [(KEYS, run.keys), (ARGV, run.arguments)],
-        };
+        let inputs = [(KEYS, run.keys), (ARGV, run.arguments)];
+        let entry = Entry { script, handler: &self.note_line, globals, inputs };
         match entry.run(&self.lua, &context.limits)? {
             Ok(result) => convert::write(context, &self.fields, run, &result, reply),
-            Err(error) => fail(self.uncaught(script, error)?),
+            Err(error) => fail(self.uncaught(name, error)?),
         }
     }
 
@@ -239,7 +335,7 @@ impl State {
         Ok(())
     }
 
-    fn uncaught(&self, script: &Script, error: Value) -> Outcome<String> {
+    fn uncaught(&self, name: &dyn Display, error: Value) -> Outcome<String> {
         let line = self.error_line.take();
         let text = match self.context.caught(&self.lua, error)? {
             Value::Table(table) => Text::of(&table.raw_get(&self.fields.err)?)
@@ -247,7 +343,7 @@ impl State {
             other => format!("ERR {}", self.describe(&other)?),
         };
         let line = line.map_or("?".to_owned(), |line| line.to_string());
-        Ok(format!("{text} script: {}, on @user_script:{line}.", script.digest()))
+        Ok(format!("{text} script: {name}, on @{}:{line}.", self.context.chunk.get().name()))
     }
 
     fn describe(&self, value: &Value) -> Outcome<String> {
@@ -256,6 +352,7 @@ impl State {
 
     /// Frees the input and garbage of earlier runs.
     fn collect(&self) -> mlua::Result<()> {
+        self.has_inputs.set(true);
         self.globals.raw_set(KEYS, false)?;
         self.globals.raw_set(ARGV, false)?;
         self.lua.gc_collect()?;

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `script`, `run` | input and result types |
 //! | `interpreter` | compiling and running scripts in a Lua state |
+//! | `function` | loading function libraries |
 //! | `sandbox` | the read-only globals visible to scripts |
 //! | `library` | the libraries that Redis adds, and interruptible replacements for Lua's functions |
 //! | `convert` | conversion between RESP and Lua values |
@@ -15,6 +16,7 @@
 mod context;
 mod convert;
 mod fault;
+mod function;
 mod interpreter;
 mod library;
 mod limits;
@@ -25,6 +27,7 @@ mod sandbox;
 mod script;
 mod stack;
 
+pub use function::{Callee, Registration, library_name};
 pub use interpreter::Interpreter;
 pub use run::{Failure, Halt, Host, Run};
 pub use script::{Digest, Script};

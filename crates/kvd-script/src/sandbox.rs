@@ -28,39 +28,53 @@ pub(crate) fn build(
     lua.load(include_str!("sandbox.lua")).set_name(OWN_CHUNK).call::<()>(caught)?;
     library::install(lua, context, fields, host)?;
 
-    let refuse: Function = native::function(lua, context, Box::new(|_| fail::<()>(READ_ONLY)))?;
-    let protect = |table: &Table| -> mlua::Result<Table> {
-        let proxy = lua.create_table()?;
-        let metatable = lua.create_table()?;
-        metatable.raw_set("__index", table)?;
-        metatable.raw_set("__newindex", &refuse)?;
-        metatable.raw_set("__metatable", false)?;
-        proxy.set_metatable(Some(metatable))?;
-        context.proxies.raw_set(&proxy, table)?;
-        Ok(proxy)
-    };
-
     let stock_globals = lua.globals();
-    let globals = lua.create_table()?;
+    let globals = strict_table(lua, context)?;
     for name in LIBRARIES.split(' ') {
-        globals.raw_set(name, protect(&stock_globals.raw_get(name)?)?)?;
+        globals.raw_set(name, protect(lua, context, &stock_globals.raw_get(name)?)?)?;
     }
     // Scripts for Valkey know the library under this name.
     globals.raw_set("server", globals.raw_get::<Table>("redis")?)?;
     for name in OTHER_GLOBALS.split(' ') {
         globals.raw_set(name, stock_globals.raw_get::<Value>(name)?)?;
     }
-    let unknown = native::function(lua, context, Box::new(unknown_global))?;
-    globals.set_metatable(Some(lua.create_table_from([("__index", unknown)])?))?;
 
     let string_metatable = lua.type_metatable::<LuaString>().expect("the string library has set a metatable");
     let visible_metatable = lua.create_table_from([("__index", globals.raw_get::<Table>("string")?)])?;
-    string_metatable.raw_set("__metatable", protect(&visible_metatable)?)?;
+    string_metatable.raw_set("__metatable", protect(lua, context, &visible_metatable)?)?;
 
-    let proxy = protect(&globals)?;
+    let proxy = protect(lua, context, &globals)?;
     globals.raw_set("_G", &proxy)?;
     lua.set_globals(proxy)?;
     Ok(globals)
+}
+
+/// Returns a read-only proxy for `table`, which functions such as `pairs` see through.
+pub(crate) fn protect(lua: &Lua, context: &Rc<Context>, table: &Table) -> mlua::Result<Table> {
+    let (proxy, _) = read_only_view(lua, context, table)?;
+    context.proxies.raw_set(&proxy, table)?;
+    Ok(proxy)
+}
+
+/// Returns an empty table that reads from `table` and rejects writes, and its metatable.
+pub(crate) fn read_only_view(lua: &Lua, context: &Rc<Context>, table: &Table) -> mlua::Result<(Table, Table)> {
+    let refuse: Function = native::function(lua, context, Box::new(|_| fail::<()>(READ_ONLY)))?;
+    let metatable = lua.create_table()?;
+    metatable.raw_set("__index", table)?;
+    metatable.raw_set("__newindex", refuse)?;
+    metatable.raw_set("__metatable", false)?;
+
+    let view = lua.create_table()?;
+    view.set_metatable(Some(metatable.clone()))?;
+    Ok((view, metatable))
+}
+
+/// Returns an empty table that raises an error when a missing name is read.
+pub(crate) fn strict_table(lua: &Lua, context: &Rc<Context>) -> mlua::Result<Table> {
+    let unknown = native::function(lua, context, Box::new(unknown_global))?;
+    let table = lua.create_table()?;
+    table.set_metatable(Some(lua.create_table_from([("__index", unknown)])?))?;
+    Ok(table)
 }
 
 fn unknown_global(call: &Call<'_>) -> Outcome<()> {

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The SHA-1 hash of a script's source, which clients use to identify the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Digest([u8; 20]);
+pub struct Digest(pub [u8; 20]);
 
 impl Digest {
     pub fn of(text: &[u8]) -> Digest {

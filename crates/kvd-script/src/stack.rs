@@ -351,14 +351,14 @@ pub(crate) struct Entry<'a> {
     pub(crate) script: &'a RegistryKey,
     /// The function that sees an uncaught error before the stack is unwound.
     pub(crate) handler: &'a Function,
-    /// The real globals table.
-    pub(crate) globals: &'a Table,
-    /// The arrays of strings to store in `globals`, with their names. They must be known to fit in the memory limit.
+    /// The real globals table, which receives the inputs. Without it, the inputs become the arguments of the call.
+    pub(crate) globals: Option<&'a Table>,
+    /// The arrays of strings for the script, with their global names. They must be known to fit in the memory limit.
     pub(crate) inputs: [(&'static str, &'a [&'a [u8]]); 2],
 }
 
 impl Entry<'_> {
-    /// Stores the inputs and runs the script. Returns its first result, or its uncaught error.
+    /// Runs the script with its inputs. Returns its first result, or its uncaught error.
     pub(crate) fn run(&self, lua: &Lua, limits: &Limits) -> Outcome<Result<Value, Value>> {
         lua.exec_raw_lua(|raw| {
             let state = raw.state();
@@ -371,15 +371,22 @@ impl Entry<'_> {
             };
 
             // SAFETY: the slots are reserved, and pushing an existing value allocates nothing. `lua_pcall` catches all errors
-            // of the script, and replaces it with one value.
+            // of the script, and replaces it and its arguments with one value.
             let run = || unsafe {
                 raw.push(self.handler)?;
-                raw.push(self.globals)?;
                 stack.height.set(stack.count + 2);
-                self.store_inputs(&stack)?;
+                let arguments = if let Some(globals) = self.globals {
+                    raw.push(globals)?;
+                    self.store_inputs(&stack)?;
+                    raw.push(self.script)?;
+                    0
+                } else {
+                    raw.push(self.script)?;
+                    self.inputs.iter().try_for_each(|(_, strings)| push_input(&stack, strings))?;
+                    self.inputs.len() as c_int
+                };
 
-                raw.push(self.script)?;
-                let status = ffi::lua_pcall(state, 0, 1, stack.count + 1);
+                let status = ffi::lua_pcall(state, arguments, 1, stack.count + 1);
                 let value = raw.pop()?;
                 Ok(if status == ffi::LUA_OK { Ok(value) } else { Err(value) })
             };
@@ -396,13 +403,18 @@ impl Entry<'_> {
         let globals = stack.height.get();
         for (name, strings) in self.inputs {
             stack.push_fitting_string(name.as_bytes())?;
-            stack.push_array(strings.len(), |index| {
-                stack.limits.spend_values(1)?;
-                stack.limits.spend(strings[index].len())?;
-                stack.push_fitting_string(strings[index])
-            })?;
+            push_input(stack, strings)?;
             stack.set_entry(globals)?;
         }
         Ok(())
     }
+}
+
+/// Pushes an array of strings that is known to fit in the memory limit.
+fn push_input(stack: &Stack<'_>, strings: &[&[u8]]) -> Outcome<()> {
+    stack.push_array(strings.len(), |index| {
+        stack.limits.spend_values(1)?;
+        stack.limits.spend(strings[index].len())?;
+        stack.push_fitting_string(strings[index])
+    })
 }

@@ -12,6 +12,7 @@
 //! | `activity` | Request counts, latencies, hot keys and the slow log |
 //! | `time_slice` | How long a connection may run before the others |
 //! | `contention` | The queues in which writes wait for a script that keeps conflicting |
+//! | `functions`, `script_log` | Compiling function libraries before they are stored; the log lines of Lua code |
 //! | `backup` | The store's side of scheduled backups |
 //! | `pubsub` | Subscriptions, key tracking and push messages |
 //! | `net` | Listeners, TLS and timeouts |
@@ -23,6 +24,7 @@ mod activity;
 mod backup;
 mod boxed;
 mod contention;
+mod functions;
 mod lifecycle;
 mod memory_settings;
 mod net;
@@ -32,6 +34,7 @@ mod pubsub;
 mod reloading;
 mod resp;
 mod rest;
+mod script_log;
 mod sentinel;
 mod shutdown;
 mod slow_log_settings;

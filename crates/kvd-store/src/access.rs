@@ -50,6 +50,8 @@ pub enum Access<'a> {
         is_pattern: bool,
         is_reserved: bool,
     },
+    /// Change the function libraries, which all clients run.
+    Libraries,
     /// Read counters, sizes and limits.
     Stats,
     /// Read the settings, or list other clients' connections.

@@ -17,6 +17,9 @@ pub(crate) const FORMING_FILE: &str = "cluster.forming";
 /// The file that holds the access mode of a read-only standalone server.
 pub(crate) const READ_ONLY_FILE: &str = "read-only";
 
+/// The file that holds the function libraries of a standalone server.
+pub(crate) const LIBRARIES_FILE: &str = "libraries";
+
 /// The file that holds the newest timelines of a standalone server.
 pub(crate) const TIMELINES_FILE: &str = "timelines";
 
@@ -37,6 +40,11 @@ pub fn expects_cluster(config: &Config) -> bool {
 pub fn has_data(dir: &Path) -> bool {
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     files.any(|file| file.path().extension().is_some_and(|extension| extension == "journal"))
+}
+
+/// Returns whether a directory has the function libraries of a standalone server.
+pub(crate) fn has_libraries(dir: &Path) -> bool {
+    dir.join(LIBRARIES_FILE).exists()
 }
 
 /// Returns whether the data directory has a file whose name ends with `suffix`.

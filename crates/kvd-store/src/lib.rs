@@ -13,6 +13,7 @@
 //! | `waiting` | The queueing of clients that wait for members |
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
+//! | `libraries`, `library_admin` | Function libraries, and their changes |
 //! | `budget` | The memory that clients make the server hold |
 //! | `timing` | Histograms, and the durations of fsyncs, Raft commits and snapshots |
 //! | `data_dir`, `damage` | File names in the data directory, and advice on damaged files |
@@ -31,6 +32,8 @@ mod data_dir;
 mod error;
 mod file_changes;
 pub mod heap;
+mod libraries;
+mod library_admin;
 mod local;
 mod offline;
 mod offline_export;
@@ -68,6 +71,12 @@ pub use self::damage::explain_damage;
 pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data, secret_file};
 pub use self::error::StoreError;
 pub use self::file_changes::{Changed, FileChanges};
+pub use self::libraries::Libraries;
+pub use self::libraries::catalog::{Catalog, Function, LIBRARIES_BYTES_MAX, Library, LibraryChange, LibraryPolicy};
+pub use self::libraries::stored::{read_libraries, replicated_libraries, write_libraries};
+pub use self::library_admin::{
+    LibraryError, change_libraries, confirm_libraries, list_libraries, must_confirm_function,
+};
 pub use self::local::export::Chunk;
 pub use self::local::optimistic::Optimistic;
 pub use self::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};

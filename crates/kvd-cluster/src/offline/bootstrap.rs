@@ -11,16 +11,34 @@ use kvd_journal::{
 use kvd_types::{Epoch, Partitions, Revision};
 
 use crate::protocol::control::{
-    COLLECTIONS_LEVEL, ClusterMetadata, HardState, LogPosition, Members, Peer, WireVote, to_bytes,
+    COLLECTIONS_LEVEL, ClusterMetadata, HardState, LIBRARIES_LEVEL, LogPosition, Members, Peer, WireVote, to_bytes,
 };
 use crate::protocol::entry::from_log;
 use crate::protocol::layout::Layout;
+use crate::protocol::libraries::LibraryHistory;
 use crate::raft::applier::LogApplier;
 
 /// Converts a standalone store into the first member of a new cluster, keeping its keys, revisions and epoch. After an
 /// error, the store can still start standalone and the conversion can be retried.
 pub fn bootstrap(disk: &Arc<dyn Disk>, config: Config, options: Options, peer: Peer, now_ms: u64) -> Result<(), Error> {
-    bootstrap_with(None, disk, config, options, peer, now_ms)
+    bootstrap_with_libraries(None, disk, config, options, peer, now_ms)
+}
+
+/// Works like [`bootstrap`] for a store that may have function libraries, in their replicated form.
+pub fn bootstrap_with_libraries(
+    libraries: Option<&str>,
+    disk: &Arc<dyn Disk>,
+    config: Config,
+    options: Options,
+    peer: Peer,
+    now_ms: u64,
+) -> Result<(), Error> {
+    let mut metadata = ClusterMetadata::default();
+    if let Some(text) = libraries {
+        metadata.tokens = LibraryHistory::default().propose(0, text);
+        metadata.level = LIBRARIES_LEVEL;
+    }
+    bootstrap_with(metadata, disk, config, options, peer, now_ms)
 }
 
 /// Bootstraps the first node of a partitioned cluster. The nodes' Raft group stores no keys and only replicates the
@@ -33,11 +51,12 @@ pub fn bootstrap_nodes(
     peer: Peer,
     now_ms: u64,
 ) -> Result<(), Error> {
-    bootstrap_with(Some(Layout::first(partitions, FIRST)), disk, config, options, peer, now_ms)
+    let metadata = ClusterMetadata { layout: Some(Layout::first(partitions, FIRST)), ..ClusterMetadata::default() };
+    bootstrap_with(metadata, disk, config, options, peer, now_ms)
 }
 
 fn bootstrap_with(
-    layout: Option<Layout>,
+    metadata: ClusterMetadata,
     disk: &Arc<dyn Disk>,
     config: Config,
     options: Options,
@@ -48,19 +67,13 @@ fn bootstrap_with(
     let mut worker = engine.worker();
 
     // The first member has the lowest ID. Later members use the index of the log entry that admits them.
-    let metadata = ClusterMetadata {
-        now_ms,
-        until_ms: now_ms,
-        members: Members::first(FIRST, peer),
-        layout,
-        ..ClusterMetadata::default()
-    };
+    let metadata = ClusterMetadata { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), ..metadata };
     let revision = engine.last().0.max(1);
     // The store may already have collections and databases other than 0, so enable the feature levels now instead of
     // waiting for agreement.
     let metadata = ClusterMetadata {
         members_at: Some(LogPosition { term: 0, index: revision }),
-        level: COLLECTIONS_LEVEL,
+        level: metadata.level.max(COLLECTIONS_LEVEL),
         ..metadata
     };
 

@@ -18,6 +18,7 @@ use kvd_types::{Effect, Epoch, Revision};
 
 use crate::protocol::control::{ClusterMetadata, ControlEntry, HardState, Tokens, from_bytes};
 use crate::protocol::halt::Halt;
+use crate::protocol::libraries::apply_changes;
 
 /// The result of [`check`] for a member's directory.
 #[non_exhaustive]
@@ -66,7 +67,7 @@ impl Replay {
     pub(crate) fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
         match ControlEntry::of(&entry.encoded).map_err(unreadable)? {
             ControlEntry::StartLeadership(..) => self.metadata.leadership_id = entry.index.0,
-            ControlEntry::Tokens(tokens) => self.metadata.tokens.extend(tokens),
+            ControlEntry::Tokens(tokens) => apply_changes(&mut self.metadata.tokens, tokens),
             ControlEntry::Round(batch) | ControlEntry::MarkedBatch(batch, _)
                 if batch.leadership_id == self.metadata.leadership_id
                     && self.revision.is_none_or(|last| batch.first == last.0 + 1) =>

@@ -17,5 +17,6 @@ pub(crate) mod divergence;
 pub(crate) mod entry;
 pub(crate) mod halt;
 pub(crate) mod layout;
+pub(crate) mod libraries;
 pub(crate) mod types;
 pub(crate) mod wire;

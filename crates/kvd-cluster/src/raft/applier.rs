@@ -32,7 +32,6 @@ use tracing::{Span, error, info};
 
 use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
-use crate::protocol::access;
 use crate::protocol::control::{
     COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, DELTAS_LEVEL, LeadershipStart, LogPosition,
     Members, RaftBatch, Tokens, apply_mark,
@@ -41,6 +40,7 @@ use crate::protocol::divergence::check_opening;
 use crate::protocol::halt::Halt;
 use crate::protocol::layout::Layout;
 use crate::protocol::types::{Entry, Outcome, Proposal};
+use crate::protocol::{access, libraries};
 use crate::raft::checksums::Checksums;
 use crate::runtime::offload::offload;
 
@@ -252,7 +252,7 @@ impl LogApplier {
                     self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))
                 }
                 ControlEntry::Tokens(tokens) => {
-                    state.metadata.tokens.extend(tokens);
+                    libraries::apply_changes(&mut state.metadata.tokens, tokens);
                     self.tokens.send_replace(state.metadata.tokens.clone());
                     self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
                     (self.on_tokens)(&state.metadata.tokens);

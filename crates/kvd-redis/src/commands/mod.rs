@@ -113,6 +113,7 @@ pub fn find(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
         (b"EXPIRE" | b"expire", 3..) => Ok(const { named(b"expire") }),
         (b"EVAL" | b"eval", 3..) => Ok(const { named(b"eval") }),
         (b"EVALSHA" | b"evalsha", 3..) => Ok(const { named(b"evalsha") }),
+        (b"FCALL" | b"fcall", 3..) => Ok(const { named(b"fcall") }),
         _ => find_other(request),
     }
 }

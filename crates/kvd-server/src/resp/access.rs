@@ -34,6 +34,7 @@ pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -
         Action::RandomKey => Access::Scan(database, b""),
         Action::DbSize => Access::Count,
         Action::SwapDb(first, second) => Access::Swap(Databases::from(*first).with(*second)),
+        Action::Function(command) if command.changes_libraries() => Access::Libraries,
         Action::ScriptFlush => Access::Control("script flush"),
         Action::Publish { channel, .. } => publishing(channel),
         _ => Access::Connection,

@@ -1,11 +1,13 @@
 //! The server commands that both connections and jobs execute.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_redis::{Action, Diagnostics, Messages, Naming, docs, glob};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_rest::body::StatsAnswer;
+use kvd_script::Script;
 use kvd_store::{Access, Backend, Principal, Published};
 use kvd_types::Database;
 
@@ -37,7 +39,8 @@ pub(crate) trait Caller {
     /// Publishes a message of `bytes` bytes once the caller's writes are visible.
     fn publish(&mut self, message: Published, bytes: usize) -> Result<(), Self::Error>;
 
-    fn has_script(&self, digest: &[u8]) -> bool;
+    /// Returns the cached script with this hexadecimal SHA-1.
+    fn script(&self, digest: &[u8]) -> Option<Arc<Script>>;
 
     async fn flush_scripts(&mut self) -> Result<(), RespError>;
 }
@@ -75,9 +78,14 @@ pub(crate) async fn answer<C: Caller>(caller: &mut C, shared: &Shared, action: &
             caller.authorize(&Access::Transaction)?;
             caller.output().array(digests.len());
             for digest in digests {
-                let exists = caller.has_script(digest);
+                let exists = caller.script(digest).is_some();
                 caller.output().integer(exists.into());
             }
+        }
+        Action::ScriptShow(digest) => {
+            caller.authorize(&Access::Settings)?;
+            let script = caller.script(digest).ok_or(RespError::Borrowed("NOSCRIPT No matching script."))?;
+            caller.output().bulk(script.text());
         }
         Action::ScriptFlush => {
             caller.flush_scripts().await?;

@@ -167,6 +167,10 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", 100.0 * dataset as f64 / used.max(1) as f64));
 
     lines.field("number_of_cached_scripts", source.shared.scripts.count());
+    if let Some(catalog) = source.server.backend.get().map(|backend| backend.libraries().current()) {
+        lines.field("number_of_functions", catalog.function_count());
+        lines.field("number_of_libraries", catalog.libraries().len());
+    }
     lines.field("maxmemory", limit);
     lines.field("maxmemory_human", human(limit));
     lines.field("maxmemory_policy", eviction_policy(source.server));

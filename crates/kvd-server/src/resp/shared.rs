@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::available_parallelism;
+use std::time::{Duration, Instant};
 
-use kvd_store::{Partition, ScriptCommand};
+use kvd_store::{Partition, ScriptCommand, locked};
 use kvd_types::{Partitions, Revision};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -84,6 +85,8 @@ pub(crate) struct LongJobs {
     pub(crate) cores: SharedCores,
     /// Signals SCRIPT KILL to every connection that is waiting for a long script.
     pub(crate) kills: watch::Sender<()>,
+    /// The name and the start of each function that is running on a blocking thread, oldest first.
+    functions: Mutex<Vec<Weak<(String, Instant)>>>,
 }
 
 impl Default for LongJobs {
@@ -96,6 +99,7 @@ impl Default for LongJobs {
             released: Notify::new(),
             cores: SharedCores::new(available_parallelism().map_or(1, |cores| cores.get() as u32)),
             kills: watch::Sender::new(()),
+            functions: Mutex::default(),
         }
     }
 }
@@ -104,6 +108,21 @@ impl LongJobs {
     /// Returns whether a long script could start immediately.
     pub(crate) fn has_capacity(&self) -> bool {
         self.with_scripts.available_permits() > 0
+    }
+
+    /// Lists a function as running until the result is dropped.
+    pub(crate) fn start_function(&self, name: &str) -> Arc<(String, Instant)> {
+        let running = Arc::new((name.to_owned(), Instant::now()));
+        let mut functions = locked(&self.functions);
+        functions.retain(|function| function.strong_count() > 0);
+        functions.push(Arc::downgrade(&running));
+        running
+    }
+
+    /// Returns the name of the function that has been running for the longest time, and that time.
+    pub(crate) fn longest_function(&self) -> Option<(String, Duration)> {
+        let (name, started) = &*locked(&self.functions).iter().find_map(Weak::upgrade)?;
+        Some((name.clone(), started.elapsed()))
     }
 
     /// Stops all long scripts. Returns whether any was running.

@@ -178,6 +178,7 @@ fn allows(token: &Token, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
         Access::Transaction => require(grant.reads_any(), false),
         Access::Scan(database, prefix) => reads(database, prefix),
         Access::Import => require(grant.writes_any(), true),
+        Access::Libraries => require(Database::all().all(|database| grant.covers(database)) && grant.writes(b""), true),
         Access::DeletePrefix(prefix) => writes(prefix),
         Access::Swap(databases) => grant.allows(&Command::ClearDatabases(databases)).map_err(Some),
         // Subscribers trust the reserved channels to carry notifications for any database, so only admins may publish there.
@@ -232,6 +233,7 @@ fn audited_action(access: &Access<'_>) -> Option<&'static str> {
         Access::DeletePrefix(_) => Some("delete prefix"),
         Access::Swap(_) => Some("swap databases"),
         Access::Import => Some("import"),
+        Access::Libraries => Some("change libraries"),
         Access::Control(action) => Some(action),
         _ => None,
     }

@@ -18,6 +18,7 @@ use kvd_cluster::{Cluster, Host};
 use kvd_config::{Address, Config, Memory};
 
 use crate::blocking;
+use crate::libraries::Libraries;
 use crate::local::storage::Storage;
 use crate::local::threads::Threads;
 use crate::partitioned::node::Node;
@@ -65,6 +66,10 @@ impl Backend {
     /// Returns the host of this node's replicas, or `None` without partitions.
     pub fn host(&self) -> Option<Arc<Host>> {
         Some(Arc::clone(&self.node.as_ref()?.host))
+    }
+
+    pub fn libraries(&self) -> &Libraries {
+        &self.storage.libraries
     }
 
     pub fn is_partitioned(&self) -> bool {

@@ -15,7 +15,8 @@ use tracing::{info, warn};
 
 use super::Backend;
 use crate::damage::explain_damage;
-use crate::data_dir::{PARTITIONS_DIR, TIMELINES_FILE, has_file};
+use crate::data_dir::{PARTITIONS_DIR, TIMELINES_FILE, has_file, has_libraries};
+use crate::libraries::Libraries;
 use crate::local::access_file::AccessFile;
 use crate::local::clock::Clock;
 use crate::local::recovery::{Progress, is_oversized_cache, log_recovery, recover_engine};
@@ -99,6 +100,13 @@ impl Backend {
         let joins = !config.cluster.join.is_empty();
 
         let open_member = |joins, clock: Clock| {
+            let libraries = Arc::<Libraries>::default();
+            let replicated = Arc::clone(&libraries);
+            let on_tokens: OnTokens = Box::new(move |entries| {
+                replicated.adopt(entries);
+                on_tokens(entries);
+            });
+
             let opener = MemberOpener {
                 config,
                 engine: member_engine_config(config, buffers)?,
@@ -111,7 +119,7 @@ impl Backend {
             let member = opener.open(clock.start_ms, joins, &|loading| progress.report(loading))?;
             let storage = Storage::new(config, member.cluster().engine().clone(), clock.shared(), buffers.clone());
             let config = config_of(&member, config, show).inspect_err(|_| member.shutdown())?;
-            Backend::of_member(config, Arc::new(storage), member)
+            Backend::of_member(config, Arc::new(Storage { libraries, ..storage }), member)
         };
 
         if !has_file(&*disk, ".journal")? {
@@ -156,8 +164,9 @@ impl Backend {
 
         let access_file = AccessFile::load(&config.data_dir, &engine)?;
         let loaded_timelines = timeline_file::load(&config.data_dir, &engine);
-        let storage =
-            Storage { written_ms: report.now_ms, access_file, ..Storage::new(config, engine, clock, buffers.clone()) };
+        let libraries = Arc::new(Libraries::open(&config.data_dir)?);
+        let storage = Storage::new(config, engine, clock, buffers.clone());
+        let storage = Storage { written_ms: report.now_ms, access_file, libraries, ..storage };
         // The server must also start on a full disk.
         if let Err(error) = loaded_timelines.and(timeline_file::save(&config.data_dir, &storage.engine)) {
             warn!("cannot update {TIMELINES_FILE} in {dir}, so watches may not resume after the next restart: {error}");
@@ -240,6 +249,7 @@ fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
 /// empty, or that its store was never written to.
 pub fn check_standalone_data(config: &Config, is_unused: bool) -> anyhow::Result<()> {
     let dir = config.data_dir.display();
+    let is_unused = is_unused && !has_libraries(&config.data_dir);
     if !config.cluster.nodes.is_empty() {
         if is_unused || is_forming(config) {
             return Ok(());

@@ -22,6 +22,7 @@ use super::transactions::Transactions;
 use super::wait_queue::WaitQueue;
 use crate::access::uses_ttl;
 use crate::error::StoreError;
+use crate::libraries::Libraries;
 
 /// The name of a cluster member's durability policy.
 pub const CLUSTER: &str = "cluster";
@@ -64,6 +65,8 @@ pub struct Storage {
     pub(crate) expiry_lag_ms: AtomicU64,
     pub is_stopping: AtomicBool,
     pub(crate) access_file: AccessFile,
+    /// Empty in a replica, whose node has the libraries.
+    pub(crate) libraries: Arc<Libraries>,
 }
 
 impl Storage {
@@ -95,6 +98,7 @@ impl Storage {
             expiry_lag_ms: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
             access_file: AccessFile::default(),
+            libraries: Arc::default(),
         }
     }
 

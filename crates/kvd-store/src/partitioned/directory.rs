@@ -18,7 +18,7 @@ use rustix::process::geteuid;
 
 use crate::context::replica_epoch;
 use crate::damage::explain_damage;
-use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
+use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE, has_libraries};
 use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::timing::open_timed_disk;
 use crate::util::{unless_missing, wall_ms};
@@ -134,7 +134,7 @@ pub fn init_first_node(config: &Config, address: &str, partitions: Partitions) -
         recovered => recovered.with_context(|| format!("the data in {dir}"))?.0,
     };
     let node_epoch = engine.epoch();
-    let is_unused = engine.revision() == Revision(0);
+    let is_unused = engine.revision() == Revision(0) && !has_libraries(&config.data_dir);
     engine.close();
     engine.finish(wall_ms())?;
     drop(engine);

@@ -51,16 +51,19 @@ impl Partitioned {
 
     /// Waits until every reachable node has applied the latest token and setting changes. Logs the nodes that did not
     /// respond.
-    pub fn let_nodes_catch_up(self: &Rc<Self>) -> LocalBoxFuture<'_, ()> {
+    ///
+    /// Returns whether all nodes were reached.
+    pub fn let_nodes_catch_up(self: &Rc<Self>) -> LocalBoxFuture<'_, bool> {
         Box::pin(async move {
             let reached = self.call_all_nodes(&CatchUp, async |at| CatchUp.run(at).await).await;
-            for missed in
-                self.node.addresses().into_values().filter(|node| reached.iter().all(|(address, ())| address != node))
-            {
+            let mut missed = self.node.addresses();
+            missed.retain(|_, node| reached.iter().all(|(address, ())| address != node));
+            for node in missed.values() {
                 warn!(
-                    "the node at {missed} is unreachable: it will apply this token or setting change when it returns"
+                    "the node at {node} is unreachable: it gets the changed token, setting or library when it returns"
                 );
             }
+            missed.is_empty()
         })
     }
 }

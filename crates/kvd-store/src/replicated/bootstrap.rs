@@ -15,6 +15,8 @@ use super::cluster_secret;
 use super::member::{self, Member};
 use crate::damage::explain_damage;
 use crate::data_dir::{has_file, secret_file};
+use crate::libraries::catalog::Catalog;
+use crate::libraries::stored::{read_libraries, replicated_text, write_libraries};
 use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::offline::open_restored;
 use crate::util::wall_ms;
@@ -54,12 +56,18 @@ pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
     let options = options(&engine, durability)?;
     let peer = Peer { address: address.to_owned() };
 
-    match kvd_cluster::bootstrap(&disk, engine, options, peer, wall_ms()) {
+    let catalog = read_libraries(&config.data_dir)?;
+    let libraries = (!catalog.libraries().is_empty()).then(|| replicated_text(&catalog));
+
+    let context = || format!("the data in {}", config.data_dir.display());
+    match kvd_cluster::bootstrap_with_libraries(libraries.as_deref(), &disk, engine, options, peer, wall_ms()) {
         Err(Error::Replicated { location }) => {
             bail!("{location} already belongs to a cluster member: start it with `kvd start`")
         }
-        founded => founded.with_context(|| format!("the data in {}", config.data_dir.display())),
+        founded => founded.with_context(context)?,
     }
+    // The member's snapshot has the libraries now.
+    write_libraries(&config.data_dir, &Catalog::default()).with_context(context)
 }
 
 /// Creates a new cluster from a member's data in `from`. The first member uses the configured data directory and the

@@ -136,11 +136,11 @@ fn every_data_command_has_an_example() {
         examples.iter().any(is_named)
     };
 
-    // Scripts run other commands, and a partitioned store has no SWAPDB.
-    let exceptions = ["eval_ro", "evalsha_ro", "swapdb"];
+    // Scripts and functions have their own tests, and a partitioned store has no SWAPDB.
+    let exceptions = "eval_ro evalsha_ro fcall_ro function|delete function|flush function|load function|restore swapdb";
     let data_commands = COMMANDS.iter().filter(|spec| spec.flags.has(Flags::READ) || spec.flags.has(Flags::WRITE));
     let missing: Vec<_> = data_commands.map(|spec| spec.name).filter(|name| !has_example(name)).collect();
-    assert_eq!(missing, exceptions);
+    assert_eq!(missing.join(" "), exceptions);
 }
 
 #[test]
@@ -229,6 +229,7 @@ fn flags_and_keys_agree_with_valkey() {
         "EVAL s 2 a b c",
         "EVALSHA_RO s 1 a",
         "EVAL s 0",
+        "FCALL f 2 a b c",
         "WATCH a b",
         "SPUBLISH c m",
         "SSUBSCRIBE c",

@@ -8,6 +8,7 @@ mod dumps;
 mod durable;
 mod every_command;
 mod expiry;
+mod functions;
 mod hostile;
 mod large;
 mod leader_changes;

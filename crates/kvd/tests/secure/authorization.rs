@@ -195,10 +195,13 @@ const COMMANDS: &[(&str, &str)] = &[
         "w",
         r#"bitop not k b, swapdb 0 1, eval "redis.call('publish','b','')" 0, multi then flushdb then dbsize then exec"#,
     ),
-    ("", "script|flush"),
+    ("rpw", "fcall f 1 k, fcall_ro f 0, function|dump, function|list, function|stats"),
+    ("rw", "fcall f 1 b"),
+    ("w", "function|delete l, function|flush, function|load x, function|restore x"),
+    ("", "script|flush, script|show x"),
     ("", "publish __keyevent@0__:expired k"),
-    ("", "monitor, script|kill"),
-    ("nrpw", "script|help, command|getkeys get k"),
+    ("", "monitor, script|kill, function|kill"),
+    ("nrpw", "script|help, function|help, command|getkeys get k"),
     // A server without partitions rejects these commands as unknown.
     (
         "nrpw",

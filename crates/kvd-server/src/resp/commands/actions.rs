@@ -9,7 +9,7 @@ use kvd_rest::reads::Reads;
 use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
 
-use super::{blocking, configure, exec, lcs, procedure, pubsub, scan, server, transaction, wait};
+use super::{blocking, configure, exec, functions, lcs, procedure, pubsub, scan, server, transaction, wait};
 use crate::boxed::boxed;
 use crate::resp::access::access_of_action;
 use crate::resp::session::Session;
@@ -71,6 +71,9 @@ async fn try_act<'s>(
             return Ok(pubsub::unsubscribe(session, naming, &names).await);
         }
         Action::ConfigSet(pairs) => configure::configure(session, &pairs, false).await.map(|()| session.ok())?,
+        Action::Function(command) if command.changes_libraries() => {
+            Box::pin(functions::change(session, command)).await?
+        }
         Action::Cluster(_) => return Err(kvd_redis::unknown(&request)),
         Action::Monitor => monitor(session)?,
         Action::Shutdown if session.is_proxied() => {

@@ -5,6 +5,7 @@
 //! | `actions` | Dispatches the commands below, and implements connection and server commands |
 //! | `transaction`, `exec` | MULTI and WATCH; EXEC |
 //! | `procedure` | Scripts and other commands that run as jobs |
+//! | `functions` | FUNCTION |
 //! | `scan`, `lcs` | KEYS, SCAN and RANDOMKEY; LCS |
 //! | `pubsub`, `tracking` | Pub/sub and client-side caching |
 //! | `blocking` | BLPOP and the other commands that wait for members |
@@ -18,6 +19,7 @@ pub(crate) mod blocking;
 pub(crate) mod configure;
 pub(crate) mod diagnostics;
 pub(crate) mod exec;
+mod functions;
 pub(crate) mod lcs;
 pub(crate) mod procedure;
 pub(crate) mod pubsub;

@@ -5,7 +5,9 @@ use kvd_engine::Scope;
 use kvd_redis::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
-use kvd_store::{Access, Account, CLIENTS, Claims, Group, Store, StoreError, claims};
+use kvd_store::{
+    Access, Account, CLIENTS, Claims, Group, Store, StoreError, claims, confirm_libraries, must_confirm_function,
+};
 use kvd_types::Check;
 use tokio::sync::mpsc;
 
@@ -34,7 +36,9 @@ pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
 pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, request: Request<'_>) -> bool {
     let Action::Eval(_) = action else { return false };
     let Some(store) = session.store.filter(|store| store.has_keys()) else { return false };
-    if session.login.principal.check_permission(&Access::Transaction).is_err() {
+    if session.login.principal.check_permission(&Access::Transaction).is_err()
+        || store.is_replica() && must_confirm_libraries(session, &request)
+    {
         return false;
     }
 
@@ -44,6 +48,13 @@ pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, re
     begin_response(session, &done);
     end_response(session, done);
     true
+}
+
+/// Returns whether a request calls a function of which this node may have an outdated version.
+fn must_confirm_libraries(session: &Session<'_>, request: &Request<'_>) -> bool {
+    let is_named = |name: &[u8]| request.get(0).eq_ignore_ascii_case(name);
+    let name = request.from(1).next().filter(|_| is_named(b"fcall") || is_named(b"fcall_ro"));
+    name.zip(session.service.worker.store()).is_some_and(|(name, store)| must_confirm_function(store, name))
 }
 
 /// Runs requests atomically, and writes their response. `parts` describe what they access. With `checks`, they are the queue of
@@ -135,6 +146,11 @@ async fn finish(
     let store = session.store()?;
 
     let is_partitioned = store.is_replica() || !store.has_keys();
+    if is_partitioned && requests.iter().any(|request| must_confirm_libraries(session, request)) {
+        let node_store = service.worker.store().expect("only a loaded store runs jobs");
+        Box::pin(confirm_libraries(node_store)).await.map_err(|error| session.error(error))?;
+    }
+
     let run = async |supplied| {
         let (questions, asked) = is_partitioned.then(mpsc::unbounded_channel).unzip();
         let client = || ClientContext { questions: questions.clone(), ..client_context(session) };

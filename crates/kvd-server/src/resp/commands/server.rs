@@ -1,15 +1,17 @@
 //! Commands that act on the session or the server. They never wait for keys, so they can also run inside EXEC.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kvd_redis::{Action, ClientAttribute, ClientCondition, ClientFilter, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_rest::body::StatsAnswer;
+use kvd_script::Script;
 use kvd_store::{Access, Backend, Principal, Published, RequestedSnapshots, ScriptCommand, TURN_BYTES_MAX};
 use kvd_types::Database;
 
-use super::{configure, diagnostics, tracking};
+use super::{configure, diagnostics, functions, tracking};
 use crate::resp::common::{self, Caller};
 use crate::resp::session::Session;
 use crate::resp::{info, settings};
@@ -92,8 +94,8 @@ impl Caller for Session<'_> {
         Ok(())
     }
 
-    fn has_script(&self, digest: &[u8]) -> bool {
-        self.service.shared.scripts.has(digest)
+    fn script(&self, digest: &[u8]) -> Option<Arc<Script>> {
+        self.service.shared.scripts.get(digest)
     }
 
     async fn flush_scripts(&mut self) -> Result<(), RespError> {
@@ -122,6 +124,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.authorize(&Access::Transaction)?;
             session.output.bulk(session.service.jobs.cache_script(shared, text, true)?.to_string().as_bytes());
         }
+        Action::Function(command) => Box::pin(functions::describe(session, *command)).await?,
         Action::ClientNoEvict | Action::Unwatch => session.output.simple("OK"),
         Action::ClientId => session.output.integer(session.client.id as i64),
         Action::ClientGetName => {

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvd_redis::{Action, CommandSpec, Flags, Naming, Plan};
+use kvd_redis::{Action, CommandSpec, Flags, Naming, Plan, Source};
 use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::{RespError, UNKNOWN_OUTCOME_PREFIX};
@@ -82,7 +82,7 @@ pub(crate) fn note_writes(session: &mut Session<'_>, access: &Access<'_>, route:
 /// client is not authorized or the script is invalid.
 pub(crate) fn cache_script(session: &Session<'_>, plan: &Plan<'_>) -> Result<(), RespError> {
     let (text, is_loaded) = match plan {
-        Plan::Action(Action::Eval(eval)) if !eval.is_digest => (eval.script, false),
+        Plan::Action(Action::Eval(eval)) if eval.source == Source::Text => (eval.script, false),
         Plan::Action(Action::ScriptLoad(text)) => (*text, true),
         _ => return Ok(()),
     };

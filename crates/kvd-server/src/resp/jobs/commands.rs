@@ -18,10 +18,9 @@ use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_rest::body::StatsAnswer;
 use kvd_rest::reads::Reads;
-use kvd_script::{Halt, Host};
+use kvd_script::{Halt, Host, Script};
 use kvd_store::{Access, Backend, Optimistic, Principal, Published, RespBatch, SMALL_BYTES, StoreError};
 use kvd_types::{Command, Database, Deferral, Error, Key, Reply};
-use tracing::{debug, info, warn};
 
 use super::deadline::Deadline;
 use super::memory::LuaMemory;
@@ -33,15 +32,10 @@ use crate::resp::cursors::Cursors;
 use crate::resp::pages::{self, Pages};
 use crate::resp::scripts::CachedScript;
 use crate::resp::shared::Shared;
+use crate::script_log::ScriptLog;
 
 /// The memory overhead in bytes of a published message that is waiting for the commit.
 const MESSAGE_BYTES: usize = 96;
-
-/// The maximum length in bytes of a log message from a script.
-const LOGGED_BYTES_MAX: usize = 1 << 10;
-
-/// The maximum number of lines that one run may log.
-const LOGGED_LINES_MAX: usize = 100;
 
 const SORT_LEAVES_SLOT: &str = "ERR in a partitioned store, a BY or GET pattern of SORT needs the hash tag of the sorted key \
     before its '*', as in SORT {user1}:ids BY {user1}:weight:*; nothing was done";
@@ -111,8 +105,7 @@ pub(crate) struct Context {
     pub(crate) scripts_after_flush: Option<Vec<CachedScript>>,
     /// The first result of TIME, which stays fixed for the rest of the run.
     time: Option<Duration>,
-    /// The number of lines that this run has logged.
-    logged: usize,
+    log: ScriptLog,
     /// The state of a SplitMix64 generator (Steele, Lea, Flood 2014).
     random: u64,
     /// Reusable buffers for a script's command and its response.
@@ -142,7 +135,7 @@ impl Context {
             exceeded_limit: None,
             scripts_after_flush: None,
             time: None,
-            logged: 0,
+            log: ScriptLog::default(),
             random: RandomState::new().hash_one(()),
             call: None,
         }
@@ -182,7 +175,7 @@ impl Context {
         self.scripts_after_flush = None;
         self.messages.clear();
         self.messages_bytes = 0;
-        self.logged = 0;
+        self.log = ScriptLog::default();
         self.time = None;
         self.client.tracker = None;
         self.client.claims = None;
@@ -493,10 +486,10 @@ impl Caller for JobCaller<'_> {
         self.context.queue_message(message, bytes).map_err(CallError::Stop)
     }
 
-    fn has_script(&self, digest: &[u8]) -> bool {
+    fn script(&self, digest: &[u8]) -> Option<Arc<Script>> {
         match &self.context.scripts_after_flush {
-            Some(cached) => CachedScript::find(cached, digest).is_some(),
-            None => self.context.shared.scripts.has(digest),
+            Some(cached) => CachedScript::find(cached, digest).cloned(),
+            None => self.context.shared.scripts.get(digest),
         }
     }
 
@@ -535,13 +528,6 @@ impl Host for Context {
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
-        let text = text[..text.len().min(LOGGED_BYTES_MAX)].escape_ascii();
-        self.logged += 1;
-        match level {
-            _ if self.logged > LOGGED_LINES_MAX => {}
-            0 | 1 => debug!(%text, "script log message"),
-            2 => info!(%text, "script log message"),
-            _ => warn!(%text, "script log message"),
-        }
+        self.log.write(level, text);
     }
 }

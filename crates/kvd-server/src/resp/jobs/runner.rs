@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use kvd_engine::{Position, Scope};
-use kvd_redis::{Action, Credentials, Eval, Plan};
+use kvd_redis::{Action, Credentials, Eval, Plan, Source};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
 use kvd_rest::authorization::ClientCredentials;
-use kvd_script::{Digest, Failure, Interpreter, Run, Script};
+use kvd_script::{Callee, Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{Optimistic, Principal, SMALL_BYTES};
 use kvd_types::Error;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -49,6 +49,17 @@ thread_local! {
 
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
     use at most 7900 values in one call";
+
+const NO_FUNCTION: &str = "ERR Function not found";
+
+const FUNCTION_MAY_WRITE: &str = "ERR Can not execute a script with write flag using *_ro command.";
+
+/// The Lua code that a request runs.
+#[derive(Clone, Copy)]
+enum Code<'a> {
+    Script(&'a Script),
+    Function(&'a Callee<'a>),
+}
 
 /// Runs the jobs of one thread.
 pub(crate) struct Runner {
@@ -281,27 +292,52 @@ impl Runner {
         }
     }
 
-    /// Runs a script. A script that fails changes nothing.
+    /// Runs a script or a function. One that fails changes nothing.
     fn eval(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
-        let script = if eval.is_digest {
-            self.find(eval.script).ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?
-        } else {
-            self.load(eval.script, false)?
+        let script = match eval.source {
+            Source::Text => self.load(eval.script, false)?,
+            Source::Digest => self.find(eval.script).ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?,
+            Source::Function => return self.call(eval, output),
         };
-        if script.text().len() > BRIEF_SCRIPT_BYTES_MAX && self.context.borrow().limit.scope() == Scope::Brief {
+        self.run_code(Code::Script(&script), script.is_read_only(), eval, output)
+    }
+
+    fn call(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
+        let catalog = self.shared.server.backend.get().expect("only a loaded store runs jobs").libraries().current();
+        let (library, index) = catalog.find(eval.script).ok_or_else(|| Failure::Error(NO_FUNCTION.to_owned()))?;
+        let function = &library.functions[index];
+        let is_read_only = function.flags.iter().any(|flag| flag == "no-writes");
+        if eval.is_read_only && !is_read_only {
+            return Err(Failure::Error(FUNCTION_MAY_WRITE.to_owned()));
+        }
+
+        let is_long = self.context.borrow().limit.scope() == Scope::Long;
+        let _running = is_long.then(|| self.shared.long_jobs.start_function(&function.name));
+        let callee = Callee { source: &library.source, digest: Digest(library.digest), index, name: &function.name };
+        self.run_code(Code::Function(&callee), is_read_only, eval, output)
+    }
+
+    /// Runs code once, and rolls back its writes and messages if it fails. `is_read_only` is the code's own flag.
+    fn run_code(
+        &mut self,
+        code: Code<'_>,
+        is_read_only: bool,
+        eval: &Eval<'_>,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let source = match code {
+            Code::Script(script) => script.text(),
+            Code::Function(callee) => callee.source,
+        };
+        if source.len() > BRIEF_SCRIPT_BYTES_MAX && self.context.borrow().limit.scope() == Scope::Brief {
             return Err(Failure::Time);
         }
 
-        self.run_script(&script, eval, output)
-    }
-
-    /// Runs a script once, and rolls back its writes and messages if it fails.
-    fn run_script(&mut self, script: &Script, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
         let mut context = self.context.borrow_mut();
         let database = context.client.database;
         let messages = context.messages.len();
         context.transaction.savepoint();
-        context.is_read_only = eval.is_read_only || script.is_read_only();
+        context.is_read_only = eval.is_read_only || is_read_only;
         context.has_keys = !eval.keys().is_empty();
         if let Some(key) = eval.keys().first() {
             context.transaction.prefetch(database, key);
@@ -319,7 +355,10 @@ impl Runner {
         drop(context);
 
         let mut reply = std::mem::take(&mut self.reply);
-        let result = self.interpreter().run(script, &run, &mut reply);
+        let result = match code {
+            Code::Script(script) => self.interpreter().run(script, &run, &mut reply),
+            Code::Function(callee) => self.interpreter().call(callee, &run, &mut reply),
+        };
         if reply.contains(&b'-') {
             output.note_foreign_replies();
         }

@@ -77,6 +77,7 @@ fn rules_that_a_token_can_enforce_give_the_same_token_with_and_without_widen() {
         ("~* +@all\nrename-command FLUSHALL \"\"\nrename-command flushdb s3cret", &careful, "is not an admin"),
         ("~* &* +@all -@pubsub -@dangerous +@write", "may write every key", ""),
         ("~* &* +@read", "may read every key; only in database 0", "SELECT is not permitted"),
+        ("~* +@all -function", "may write every key", "may still run FUNCTION"),
         ("~* +@read +select", "may read every key", ""),
         ("~* +@read db=1", "may read the server's metrics", ""),
         ("~* +@all -select", "may write every key; only in database 0", ""),

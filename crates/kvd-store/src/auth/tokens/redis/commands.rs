@@ -23,7 +23,11 @@ const CLEARING: &[&str] = &["flushall", "flushdb", "swapdb"];
 const PUBLISHING: &[&str] = &["publish", "spublish"];
 const SUBSCRIBING: &[&str] = &["subscribe", "psubscribe", "ssubscribe"];
 
-/// The administrative commands that need an admin token, or that kvd lacks. Every other token enforces their exclusion.
+/// The commands that every token with write access may run. Their exclusion is only reported, so that such users stay importable.
+const FOR_ALL_WRITERS: [(&[u8], &str); 3] =
+    [(b"function", "FUNCTION"), (b"restore", "RESTORE"), (b"@dangerous", "RESTORE")];
+
+/// The administrative commands. A token that is not an admin enforces their exclusion, except for [`FOR_ALL_WRITERS`].
 const ADMINISTRATIVE: &str = "\
     acl bgrewriteaof bgsave client|kill client|list client|pause client|unblock config config|get config|resetstat \
     config|rewrite config|set debug failover function migrate module monitor psync replconf replicaof restore save \
@@ -46,6 +50,8 @@ pub(super) struct Commands {
     unsupported: Vec<String>,
     /// The commands that a token may run although their category is excluded. They give no further access to keys.
     pub(super) tolerated: Option<&'static str>,
+    /// The excluded commands in [`FOR_ALL_WRITERS`].
+    pub(super) tolerated_writes: BTreeSet<&'static str>,
 }
 
 impl Commands {
@@ -92,6 +98,8 @@ impl Commands {
             self.exclusions.insert(command, rule.to_owned());
         }
 
+        let writes = FOR_ALL_WRITERS.iter().filter(|(excluded, _)| *excluded == name);
+        self.tolerated_writes.extend(writes.map(|(_, command)| *command));
         match name {
             b"@dangerous" => self.tolerated = Some("KEYS and SORT on its keys, and INFO, LATENCY and SLOWLOG"),
             b"@admin" => self.tolerated = self.tolerated.or(Some("LATENCY and SLOWLOG")),
@@ -159,6 +167,7 @@ fn key_access(name: &[u8]) -> (bool, bool) {
     match name {
         // Redis checks each command of a script or transaction on its own.
         b"@admin" | b"@scripting" | b"@transaction" => (false, false),
+        _ if name.starts_with(b"function") || name.starts_with(b"fcall") => (false, false),
         [b'@', ..] => (true, true),
         _ => {
             // A command's name also stands for its subcommands.

@@ -97,6 +97,9 @@ impl Permissions {
         if let Some(commands) = self.commands.tolerated {
             remarks.push(format!("the token may still run {commands}"));
         }
+        for command in self.commands.tolerated_writes.iter().filter(|_| self.commands.writes) {
+            remarks.push(format!("the token may still run {command}, as far as it may write"));
+        }
 
         if self.channels.is_none() && (self.commands.publishes() || self.commands.subscribes()) {
             remarks

@@ -1,0 +1,167 @@
+//! Reads and changes the function libraries in every mode. Both are linearizable, and so are calls of functions:
+//!
+//! - **A standalone server** writes its file, and then uses the new libraries.
+//! - **A cluster** replicates a compare-and-swap ([`LibraryHistory`](kvd_cluster::LibraryHistory)). A function runs on the
+//!   leader, which has applied every acknowledged change.
+//! - **With partitions,** the node group replicates the change, but a function runs on any node. A node therefore needs a lease,
+//!   which it gets by catching up with the node group. A change is acknowledged when every node has caught up, or else when all
+//!   earlier leases have ended.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::LocalBoxFuture;
+use kvd_types::ReadOnly;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{sleep_until, timeout};
+
+use crate::access::Access;
+use crate::auth::authorize::Principal;
+use crate::blocking;
+use crate::context::Context;
+use crate::error::StoreError;
+use crate::libraries::Libraries;
+use crate::libraries::catalog::{Catalog, LibraryChange};
+use crate::libraries::stored::replicated_text;
+use crate::replicated::member::{LEADER_TIMEOUT, Member};
+use crate::store::Store;
+
+/// How long a node may call functions after it has started to catch up.
+const LEASE: Duration = Duration::from_secs(2);
+
+/// The allowance for clocks that run at different rates.
+const LEASE_MARGIN: Duration = Duration::from_millis(200);
+
+/// The reason why the libraries have not changed.
+#[derive(Debug)]
+pub enum LibraryError {
+    /// The change is invalid. The text is that of a Redis error, without its code.
+    Refused(String),
+    Store(StoreError),
+}
+
+impl From<StoreError> for LibraryError {
+    fn from(error: StoreError) -> LibraryError {
+        LibraryError::Store(error)
+    }
+}
+
+fn libraries_of(store: &Store) -> &Arc<Libraries> {
+    &store.local().storage.libraries
+}
+
+/// Returns the current libraries. `store` must not be a replica, here and in the other functions of this module.
+pub fn list_libraries<'a>(
+    store: &'a Store,
+    principal: &'a Principal,
+) -> LocalBoxFuture<'a, Result<Arc<Catalog>, StoreError>> {
+    Box::pin(async move {
+        principal.check_permission(&Access::Transaction)?;
+        confirm_libraries(store).await?;
+        Ok(Arc::clone(&libraries_of(store).current()))
+    })
+}
+
+/// Returns whether a call of this function must first wait for [`confirm_libraries`]. A missing function may be part of a change
+/// that another node has already shown to the client.
+pub fn must_confirm_function(store: &Store, name: &[u8]) -> bool {
+    let libraries = libraries_of(store);
+    store.node().is_some() && !(libraries.has_lease() && libraries.current().find(name).is_some())
+}
+
+/// Waits until this server has every change that was committed before the call, and renews its lease.
+pub async fn confirm_libraries(store: &Store) -> Result<(), StoreError> {
+    let started = Instant::now();
+    timeout(LEADER_TIMEOUT, store.sync()).await.map_err(|_| StoreError::NoLeader)?;
+    libraries_of(store).extend_lease(started + LEASE);
+    Ok(())
+}
+
+/// Authorizes a change, has `prepare` produce it on a blocking thread, and applies it atomically and durably.
+pub fn change_libraries<'a>(
+    store: &'a Store,
+    cx: &'a Context<'_>,
+    prepare: Box<dyn FnOnce() -> Result<LibraryChange, String> + Send>,
+) -> LocalBoxFuture<'a, Result<Arc<LibraryChange>, LibraryError>> {
+    Box::pin(async move {
+        cx.principal.authorize(&Access::Libraries).map_err(StoreError::from)?;
+        let turn = Arc::clone(&libraries_of(store).changing).lock_owned().await;
+        let mode = store.read_only(cx.principal).await?;
+        if !ReadOnly::admits(mode.as_ref(), cx.writer) {
+            return Err(StoreError::from(ReadOnly::refusal(mode.as_ref())).into());
+        }
+
+        // A blocking thread continues if the client goes away, so it must keep the turn.
+        let (change, turn) = blocking::run(move |_| (prepare(), turn)).await?;
+        let change = Arc::new(change.map_err(LibraryError::Refused)?);
+        match store.group() {
+            None => change_locally(store, &change, turn).await?,
+            Some(group) => {
+                replicate(store, &group.member, &change).await?;
+                drop(turn);
+                wait_for_nodes(store).await;
+            }
+        }
+        Ok(change)
+    })
+}
+
+/// Waits for the changes that this server has already admitted.
+pub(crate) async fn wait_for_changes(store: &Store) {
+    drop(libraries_of(store).changing.lock().await);
+}
+
+async fn change_locally(
+    store: &Store,
+    change: &Arc<LibraryChange>,
+    turn: OwnedMutexGuard<()>,
+) -> Result<(), LibraryError> {
+    let libraries = Arc::clone(libraries_of(store));
+    let change = Arc::clone(change);
+    let changing = blocking::run(move |_| {
+        let _turn = turn;
+        let Some(next) = libraries.current().apply(&change).map_err(LibraryError::Refused)? else { return Ok(()) };
+        let failed = |error| StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the libraries: {error}"));
+        Ok(libraries.store(next).map_err(failed)?)
+    });
+    changing.await?
+}
+
+/// Proposes a change until it has taken effect, or has become invalid or unnecessary.
+async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) -> Result<(), LibraryError> {
+    // All attempts have the same ID, so it does not matter which of them succeeds.
+    let id = fastrand::u64(..);
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    confirm_libraries(store).await?;
+    let (mut catalog, mut history) = libraries_of(store).with_history();
+
+    loop {
+        let change = Arc::clone(change);
+        let encoding = blocking::run(move |_| Ok(catalog.apply(&change)?.as_ref().map(replicated_text)));
+        let Some(text) = encoding.await?.map_err(LibraryError::Refused)? else { return Ok(()) };
+        if !member.cluster().supports_libraries() {
+            let why = "libraries cannot be loaded until all members support them: upgrade the members, and try again";
+            return Err(StoreError::MembersUnchanged(why.to_owned()).into());
+        }
+
+        // Only the history shows the outcome: a committed proposal can lose its comparison, and a failed one can commit.
+        let _ = member.change_tokens(history.propose(id, &text)).await;
+        confirm_libraries(store).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)?;
+        let base = history;
+        (catalog, history) = libraries_of(store).with_history();
+        match history.includes(id, &base) {
+            Some(true) => return Ok(()),
+            Some(false) if Instant::now() < deadline => {}
+            _ => return Err(StoreError::OUTCOME_UNKNOWN.into()),
+        }
+    }
+}
+
+/// Waits until no node can call a function without the changes that have been committed.
+async fn wait_for_nodes(store: &Store) {
+    let Store::Partitioned(store) = store else { return };
+    let leases_end = Instant::now() + LEASE + LEASE_MARGIN;
+    if !store.let_nodes_catch_up().await {
+        sleep_until(leases_end.into()).await;
+    }
+}
