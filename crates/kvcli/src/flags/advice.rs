@@ -16,13 +16,14 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["incrby"], "to add a number, use `kvcli incr KEY 5`"),
     ("", &["count"], "to count keys, use `kvcli list PREFIX | wc -l`, or `kvcli stats | grep ^keys` for the total"),
     ("", &["restore"], RESTORE_TIP),
+    ("", &["dump"], DUMP_TIP),
     ("", &["rewind"], REWIND_TIP),
     ("", &["version"], "`kvcli --version` shows the client version, and `kvcli info` shows the server version"),
     ("", &["cas"], "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`"),
     ("", &["log", "logs"], "`kvd status --data-dir DIR` shows the location of the server log"),
     (
         "",
-        &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage"],
+        &["start", "stop", "serve", "restart", "reload", "status", "check", "salvage"],
         "this is a server command: use `kvd` instead of `kvcli`",
     ),
     (
@@ -122,6 +123,9 @@ const REDIS_TIP: &str = "to run a Redis command, use `kvcli redis COMMAND ARGUME
 
 const UNDO_TIP: &str = "if the server keeps history, `kvcli history KEY` lists a key's versions, and \
                         `kvcli rollback KEY --to 3` restores one";
+
+const DUMP_TIP: &str = "`kvcli export` writes the keys, and `kvcli redis DUMP KEY` writes one value in Redis's format. \
+                        To inspect a data directory, use `kvd` instead of `kvcli`";
 
 const RESTORE_TIP: &str =
     "to restore a backup, use `kvcli backup restore LOCATION`; to load an export, use `kvcli import FILE`";
