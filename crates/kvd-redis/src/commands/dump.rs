@@ -188,7 +188,8 @@ fn add(draft: &mut Draft<'_>, part: &Part, keys: &Operands<'_>, limits: &Limits)
         .check_batch_bytes(draft.edits().len() + bytes)
         .map_err(|exceeded| LimitExceeded { actual: None, ..exceeded })?;
     keys.charge(1 + bytes / BYTES_PER_MEMBER)?;
-    scratch::reserve(MEMBER_COPIES * bytes)?;
+    // Any part can make the buffer of the edits double.
+    scratch::reserve(MEMBER_COPIES * bytes + draft.edits().len())?;
     store(draft, part, keys.now_ms())
 }
 
