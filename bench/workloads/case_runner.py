@@ -13,7 +13,7 @@ from harness.usage import thread_cpu_seconds
 
 from .case import Case, Effect
 from .datasets import Dataset, Shape, expand
-from .scripts import SCRIPTS
+from .scripts import LIBRARY, SCRIPTS
 from .store import CONNECTIONS, POLL_INTERVAL_S
 from .subject import MAINTENANCE_SECONDS, Sample, Subject
 
@@ -185,6 +185,7 @@ class Runner:
         self.dataset = dataset
         self.budget = budget
         self.fill_requests = dataset.requests() + [encode("SCRIPT", "LOAD", script) for script in SCRIPTS.values()]
+        self.fill_requests.append(encode("FUNCTION", "LOAD", "REPLACE", LIBRARY))
         # The setup command that each server has run. A server is missing if it needs new data.
         self.setups: dict[Subject, str] = {}
 

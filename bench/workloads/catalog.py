@@ -4,9 +4,11 @@ from .case import Case, Effect
 from .datasets import Dataset, Shape
 
 # A data command has the flag `readonly` or `write`, or is listed here.
-UNFLAGGED_DATA_COMMANDS = {"EVAL", "EVALSHA", "EXEC", "MULTI", "PUBLISH", "SPUBLISH", "WATCH"}
+UNFLAGGED_DATA_COMMANDS = {"EVAL", "EVALSHA", "EXEC", "FCALL", "MULTI", "PUBLISH", "SPUBLISH", "WATCH"}
 # kvd replies to these commands with an error, unless its memory policy evicts keys.
 REJECTED_COMMANDS = {"OBJECT FREQ"}
+# These commands have the flag `write`, but change no key.
+LIBRARY_COMMANDS = {"FUNCTION DELETE", "FUNCTION FLUSH", "FUNCTION LOAD", "FUNCTION RESTORE"}
 
 EXPIRE_KEY = "EXPIRE {key} 3600"
 EXPIRE_FIELD = "HEXPIRE {key} {number} FIELDS 1 {member}"
@@ -158,6 +160,8 @@ SCRIPTS_AND_TRANSACTIONS = [
     Case("EVAL_RO {read_field} 1 {key} {member}"),
     Case("EVALSHA_RO {read_field_sha} 1 {key} {member}"),
     Case("EVALSHA {token_bucket_sha} 1 {destination} 100000 10 {number}", Effect.UPDATES, note="of a token bucket"),
+    Case("FCALL_RO read_field 1 {key} {member}"),
+    Case("FCALL token_bucket 1 {destination} 100000 10 {number}", Effect.UPDATES, note="of a token bucket"),
     Case("EVAL {ten_writes} 1 {key} {number}", Effect.ALTERS, note="of 10 HSETs"),
     Case("MULTI ; HINCRBY {key} {member} 1 ; HINCRBY {key} {member} 1 ; EXEC", Effect.UPDATES),
     Case("WATCH {key} ; MULTI ; HINCRBY {key} {member} 1 ; EXEC", Effect.UPDATES, is_ordered=True),
@@ -358,4 +362,4 @@ def uncovered(command_flags: dict[str, list[bytes]]) -> list[str]:
     """Returns the data commands that have no case."""
     flagged = {name for name, flags in command_flags.items() if b"readonly" in flags or b"write" in flags}
     covered = {command for _, _, cases in GROUPS for case in cases for command in case.commands}
-    return sorted((flagged | UNFLAGGED_DATA_COMMANDS) - REJECTED_COMMANDS - covered)
+    return sorted((flagged | UNFLAGGED_DATA_COMMANDS) - REJECTED_COMMANDS - LIBRARY_COMMANDS - covered)

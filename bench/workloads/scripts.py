@@ -23,6 +23,12 @@ SCRIPTS = {
     "ten_writes": "for field = 1, 10 do redis.call('HSET', KEYS[1], field, ARGV[1]) end return 1",
 }
 
+# Two of these scripts as functions.
+LIBRARY = f"""#!lua name=benchmarks
+redis.register_function('token_bucket', function(KEYS, ARGV) {TOKEN_BUCKET} end)
+redis.register_function{{function_name = 'read_field', flags = {{'no-writes'}},
+  callback = function(KEYS, ARGV) {SCRIPTS["read_field"]} end}}"""
+
 
 def sha(script: str) -> str:
     return hashlib.sha1(script.encode()).hexdigest()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_script::{Failure, Halt, Host, Interpreter, Run, Script};
+use kvd_script::{Callee, Digest, Failure, Halt, Host, Interpreter, Run, Script};
 
 pub(crate) const SMALL: usize = 1 << 20;
 pub(crate) const LARGE: usize = 16 << 20;
@@ -80,6 +80,20 @@ impl Harness {
 
     pub(crate) fn run(&mut self, text: impl AsRef<[u8]>, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
         let script = Script::new(text.as_ref()).map_err(Failure::Error)?;
+        self.execute(arguments, |interpreter, run, reply| interpreter.run(&script, run, reply))
+    }
+
+    /// Calls the first function that a library registers.
+    pub(crate) fn call(&mut self, source: &str, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+        let callee = Callee { source: source.as_bytes(), digest: Digest::of(source.as_bytes()), index: 0, name: "f" };
+        self.execute(arguments, |interpreter, run, reply| interpreter.call(&callee, run, reply))
+    }
+
+    fn execute(
+        &mut self,
+        arguments: &[&[u8]],
+        start: impl FnOnce(&mut Interpreter, &Run<'_>, &mut Vec<u8>) -> Result<(), Failure>,
+    ) -> Result<Vec<u8>, Failure> {
         let extra_time = self.host.take().extra_time;
         self.host.borrow_mut().extra_time = extra_time;
         let run = Run {
@@ -93,7 +107,7 @@ impl Harness {
         };
 
         let mut reply = b"earlier".to_vec();
-        let result = self.interpreter.run(&script, &run, &mut reply);
+        let result = start(&mut self.interpreter, &run, &mut reply);
 
         let added = reply.strip_prefix(b"earlier").expect("earlier replies are preserved");
         assert_eq!(added.is_empty(), result.is_err());

@@ -141,7 +141,7 @@ fn failed_script_discards_its_writes_and_messages() {
     const HANGS: &str = "ran for more than 0.2 s";
     for (time_max, end, refusal) in [
         ("50s", "error('no')", "user_script:1: no"),
-        ("50s", "redis.call('lpush', 'l', 1) redis.call('json.get', 'j')", "kvd does not support modules"),
+        ("50s", "redis.call('lpush', 'l', 1) redis.call('fcall', 'f', 0)", "not allowed from script"),
         ("50s", "local s = 'x' while true do s = s .. s end", "raise script.memory_max"),
         ("50s", "for i = 1, 10001 do redis.pcall('set', i, i) end", "10000"),
         ("200ms", "while true do pcall(function() while true do end end) end", HANGS),

@@ -18,10 +18,13 @@ const ENUMERATE: &str = "local found = {}
     visit(_G, '')
     return found";
 
-/// The names that kvd leaves out: Valkey's own error handlers, and the functions that load code or produce bytecode.
-const ONLY_IN_VALKEY: [&str; 5] = [
+/// The names that kvd leaves out: Valkey's own error handlers, two texts about its implementation of MessagePack, and the
+/// functions that load code or produce bytecode.
+const ONLY_IN_VALKEY: [&str; 7] = [
     "__redis__err__handler:function",
     "__server__err__handler:function",
+    "cmsgpack._COPYRIGHT:string",
+    "cmsgpack._DESCRIPTION:string",
     "load:function",
     "loadstring:function",
     "string.dump:function",

@@ -1,0 +1,54 @@
+//! Tests that function libraries keep the limits of scripts.
+
+use std::time::{Duration, Instant};
+
+use kvd_script::Failure;
+
+use crate::rig::{Harness, SMALL, bulk};
+
+fn library(body: &str) -> String {
+    format!("#!lua name=l\nlocal kept = {{}} redis.register_function('f', function(keys, arguments) {body} end)")
+}
+
+#[test]
+fn inputs_are_arguments_and_count_towards_the_memory() {
+    let mut harness = Harness::new(SMALL);
+    let source = library("return keys[1] .. #arguments");
+
+    assert_eq!(harness.call(&source, &[&b"x"[..]; 1_000]), Ok(bulk(b"key1000")));
+    assert_eq!(harness.call(&source, &[&vec![0; SMALL]]), Err(Failure::Memory));
+    assert_eq!(harness.call(&source, &[]), Ok(bulk(b"key0")));
+}
+
+#[test]
+fn variables_last_until_a_call_is_interrupted() {
+    let mut harness = Harness::new(SMALL);
+    let source = library("kept[#kept + 1] = true redis.call(arguments[1]) return #kept");
+
+    assert_eq!(harness.call(&source, &[b"ping"]).unwrap(), b":1\r\n");
+    assert_eq!(harness.call(&source, &[b"ping"]).unwrap(), b":2\r\n");
+    assert_eq!(harness.call(&source, &[b"halt"]), Err(Failure::Halted));
+    assert_eq!(harness.call(&source, &[b"ping"]).unwrap(), b":1\r\n");
+}
+
+#[test]
+fn growing_variables_and_old_libraries_never_exhaust_the_memory() {
+    let mut harness = Harness::new(SMALL);
+    for round in 0..400 {
+        let source = library(&format!("kept[#kept + 1] = ('x'):rep(10000) .. #kept return 1 --[[{}]]", round / 100));
+        assert_eq!(harness.call(&source, &[]).unwrap(), b":1\r\n");
+    }
+}
+
+#[test]
+fn loading_is_limited_in_time_and_memory() {
+    let mut harness = Harness::new(SMALL);
+    let mut inspect = |code: &str, time: Duration| {
+        harness.interpreter.inspect(format!("#!lua name=l\n{code}").as_bytes(), Instant::now() + time)
+    };
+    let many = "local text = ('x'):rep(10000)
+        for i = 1, 1e9 do redis.register_function{function_name = 'f' .. i, description = text, callback = redis.log} end";
+
+    assert_eq!(inspect("while true do end", Duration::from_millis(10)), Err(Failure::Time));
+    assert_eq!(inspect(many, Duration::from_secs(600)), Err(Failure::Memory));
+}
