@@ -6,6 +6,7 @@
 mod access;
 mod activity;
 mod collections;
+mod functions;
 mod queue;
 mod redis;
 mod tokens;

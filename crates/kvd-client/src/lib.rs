@@ -128,6 +128,7 @@ mod cursor;
 mod database;
 mod error;
 mod files;
+mod functions;
 mod members;
 mod modify;
 mod position;
@@ -172,6 +173,7 @@ pub use kvd_rest::body::{
 };
 pub use kvd_rest::clients::{ClientEntry, ClientsAnswer};
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
+pub use kvd_rest::functions::Libraries;
 pub use kvd_rest::import::{Import, ImportMode};
 pub use kvd_rest::problem::{ItemProblem, LimitHit, Problem};
 pub use kvd_rest::reads::{Reads, UnknownRead};

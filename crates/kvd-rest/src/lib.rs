@@ -27,6 +27,7 @@ pub mod database;
 mod error_mapping;
 mod etag;
 pub mod export;
+pub mod functions;
 mod head;
 mod header_lines;
 pub mod headers;

@@ -42,7 +42,9 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 47] = [
+const OPERATIONS: [&str; 48] = [
+    // The routes of `/v1/functions` have this kind.
+    "options",
     "redis",
     "access",
     "set access",

@@ -26,7 +26,7 @@ pub(super) enum Plain<'a> {
 
 /// Bytes that are serialized as base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Base64<'a>(Cow<'a, [u8]>);
+pub(crate) struct Base64<'a>(Cow<'a, [u8]>);
 
 /// The plain and base64 fields of a byte string. Exactly one should be present.
 pub(super) type Pair<'a> = (Option<Plain<'a>>, Option<Base64<'a>>);
@@ -161,11 +161,11 @@ impl<'de: 'a, 'a> Deserialize<'de> for PlainOrNumber<'a> {
 }
 
 impl<'a> Base64<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Base64<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Base64<'a> {
         Base64(Cow::Borrowed(bytes))
     }
 
-    pub(super) fn into_bytes(self) -> Cow<'a, [u8]> {
+    pub(crate) fn into_bytes(self) -> Cow<'a, [u8]> {
         self.0
     }
 }

@@ -55,6 +55,7 @@ pub use answer::{
 pub use client_memory::{ClientMemoryStats, MemoryHolder};
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
+pub(crate) use field::Base64;
 pub use field::NoBatchForm;
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};

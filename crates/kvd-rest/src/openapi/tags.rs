@@ -20,7 +20,11 @@ const LISTED: &[Tag] = &[
     Tag { name: "transactions", description: "Run several operations atomically", segments: &["txn", "tx"] },
     Tag { name: "redis", description: "Run Redis commands", segments: &["redis"] },
     Tag { name: "watch", description: "Follow changes as server-sent events", segments: &["watch"] },
-    Tag { name: "transfer", description: "Export and import keys", segments: &["export", "import"] },
+    Tag {
+        name: "transfer",
+        description: "Export and import keys and function libraries",
+        segments: &["export", "import", "functions"],
+    },
     Tag { name: "admin", description: "Manage the server, its cluster and its tokens", segments: &["admin"] },
 ];
 

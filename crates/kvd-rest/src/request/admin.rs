@@ -64,6 +64,12 @@ pub(super) fn set_access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(RequestKind::SetAccess)
 }
 
+/// Returns a kind that has no effect, because a new variant of the exhaustive `RequestKind` would break released programs. The
+/// server gets the operation from `FunctionsRequest::of`.
+pub(super) fn functions<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(RequestKind::Options)
+}
+
 pub(super) fn whoami<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
     Ok(RequestKind::Whoami)

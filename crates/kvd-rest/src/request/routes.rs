@@ -256,6 +256,23 @@ pub(crate) static ROUTES: &[Route] = &[
             .success_responses(&[done("Imported")], &[409, 422, 507])],
     },
     Route {
+        path: Path::Exact("/v1/functions"),
+        endpoints: &[
+            endpoint(Method::GET, "functions", "list the function libraries", admin::functions)
+                .read()
+                .success_responses(
+                    &[answer(200, "The libraries", ResponseContent::Other(&[("application/json", "Libraries")], &[]))],
+                    &[],
+                ),
+            endpoint(Method::PUT, "setFunctions", "replace all function libraries", admin::functions)
+                .with(Body::Other("application/json", "Libraries"))
+                .success_responses(&[answer(204, "Loaded", ResponseContent::Nothing)], &[409, 422]),
+            endpoint(Method::POST, "addFunctions", "add or replace some function libraries", admin::functions)
+                .with(Body::Other("application/json", "Libraries"))
+                .success_responses(&[answer(204, "Loaded", ResponseContent::Nothing)], &[409, 422]),
+        ],
+    },
+    Route {
         path: Path::Exact("/v1/stats"),
         endpoints: &[endpoint(Method::GET, "stats", "show statistics", admin::stats)
             .local()

@@ -13,6 +13,7 @@ use http_body_util::Either;
 use hyper::body::Body;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
+use kvd_rest::functions::FunctionsRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::needs_error_field;
@@ -32,7 +33,7 @@ use super::socket::Socket;
 use super::streams::{self, StreamRequest};
 use super::timing::Timing;
 use super::waiting::WaitingPop;
-use super::{admin, console, import, redis, subscription};
+use super::{admin, console, functions, import, redis, subscription};
 use crate::boxed::boxed;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
@@ -210,6 +211,9 @@ async fn answer(
         }
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
         let body = (incoming, &**connection.timer);
+        if let Some(operation) = FunctionsRequest::of(head) {
+            return Ok(boxed(|| functions::serve(service, operation, &request, body, principal)).await?.map(buffered));
+        }
         let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
         return Ok(Box::pin(response).await?.map(buffered));
     }

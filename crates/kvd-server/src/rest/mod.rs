@@ -14,6 +14,7 @@
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `redis`, `subscription` | Redis commands, and the messages of channels |
 //! | `import` | Imports |
+//! | `functions` | The libraries of Redis functions |
 //! | `increment` | The increment of a member, which calls a Redis command |
 //! | `admin`, `activity` | Status and administration, and the recent activity and the clients of any member |
 //! | `console` | The files of the web console |
@@ -32,6 +33,7 @@ mod direct;
 mod dispatch;
 mod edge;
 mod export;
+pub(crate) mod functions;
 mod gets;
 mod heads;
 mod held_gets;

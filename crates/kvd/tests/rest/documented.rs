@@ -28,6 +28,8 @@ const RACES: [(u16, &[&str]); 4] = [
     (410, &["export"]),
 ];
 
+const LIBRARIES: &str =
+    r#"{"sources_b64":["IyFsdWEgbmFtZT1hCnJlZGlzLnJlZ2lzdGVyX2Z1bmN0aW9uKCdhJywgZnVuY3Rpb24oKSBlbmQp"]}"#;
 const UNKNOWN_TX: &str = "00000000000000000000000000000000";
 const IMPORT: &str = "POST /v1/import\nContent-Type: application/x-ndjson";
 const FILE: &str = "{\"kvd_export\":1}\n{\"key\":\"b\",\"value\":\"1\"}\n{\"end\":true,\"items\":1}\n";
@@ -339,8 +341,17 @@ fn reports(api: &mut Checker) {
     api.expect(200, "GET /v1/admin/settings", "");
     api.expect(200, "GET /v1/admin/access", "");
     api.expect(422, "PUT /v1/admin/access", "{}");
+    api.expect(200, "GET /v1/functions", "");
+    let change_libraries = |api: &mut Checker, status, body| {
+        for head in ["POST /v1/functions", "PUT /v1/functions"] {
+            api.expect(status, head, body);
+        }
+    };
+    change_libraries(api, 422, "{}");
+    change_libraries(api, 204, r#"{"sources_b64":[]}"#);
     api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-only"}"#);
     api.expect(409, "DELETE /v1/keys?all=true", "");
+    change_libraries(api, 409, LIBRARIES);
     api.expect(409, IMPORT, "{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n");
     api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-write"}"#);
 

@@ -87,7 +87,7 @@ fn ttl_ms(server: &Server, key: &str) -> Option<u64> {
 
 #[test]
 fn every_operation_that_writes_keys_has_a_request() {
-    let others = ["mget", "begin", "commit", "abort", "clearSlow", "closeClient"];
+    let others = ["mget", "begin", "commit", "abort", "clearSlow", "closeClient", "setFunctions", "addFunctions"];
     let document = json(&ask(start().address(), "GET /openapi.json", b""));
 
     for (path, operations) in document["paths"].as_object().unwrap() {

@@ -19,6 +19,7 @@ mod empty_bodies;
 mod expiry;
 mod files;
 mod folders;
+mod functions;
 mod headers;
 mod histories;
 mod history;
