@@ -1,6 +1,7 @@
 //! The manifest, which describes a complete backup and has the checksums of its parts.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use kvd_rest::functions::Libraries;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -14,6 +15,9 @@ pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const PART_BYTES: usize = 4 << 20;
 
 const VERSION: u32 = 1;
+
+/// The version of a backup that has function libraries. An older kvcli refuses it, instead of restoring only the keys.
+const VERSION_WITH_LIBRARIES: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -34,6 +38,8 @@ pub struct Origin {
     /// The tokens in the format of tokens.toml, which has only the hashes of their secrets. `None` if they were omitted, or if
     /// the store has none.
     pub tokens: Option<String>,
+    #[serde(default, skip_serializing_if = "Libraries::is_empty")]
+    pub libraries: Libraries,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +72,8 @@ impl Manifest {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let backup = serde_json::value::to_raw_value(self).expect("a manifest has only strings and numbers");
-        let file = File { kvd_backup: VERSION, sha256: &sha256(backup.get().as_bytes()), backup: &backup };
+        let version = if self.origin.libraries.is_empty() { VERSION } else { VERSION_WITH_LIBRARIES };
+        let file = File { kvd_backup: version, sha256: &sha256(backup.get().as_bytes()), backup: &backup };
         serde_json::to_vec(&file).expect("a manifest has only strings and numbers")
     }
 
@@ -78,7 +85,7 @@ impl Manifest {
         };
 
         match serde_json::from_slice::<Version>(bytes).map_err(invalid)?.kvd_backup {
-            VERSION => {}
+            VERSION | VERSION_WITH_LIBRARIES => {}
             0 => return Err(Error::damaged(id, format!("{MANIFEST} has an invalid format version"))),
             version => return Err(Error::NewerFormat { id: id.clone(), version }),
         }
@@ -112,7 +119,8 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_detected() {
-        let origin = Origin { store: "0badcafe".into(), revision: 7, tokens: Some("[token.ops]\n".into()) };
+        let libraries = Libraries::from_iter([b"#!lua name=a\n\xff".to_vec()]);
+        let origin = Origin { store: "0badcafe".into(), revision: 7, tokens: Some("[token.ops]\n".into()), libraries };
         let parts = vec![Part { bytes: 3, sha256: sha256(b"abc") }];
         let manifest = Manifest { id: Id::new(SystemTime::UNIX_EPOCH), origin, keys: 2, parts };
         let file = manifest.encode();

@@ -58,6 +58,8 @@ impl Retention<'_> {
 mod tests {
     use std::time::Duration;
 
+    use kvd_rest::functions::Libraries;
+
     use super::*;
     use crate::{Error, Origin};
 
@@ -69,7 +71,8 @@ mod tests {
     fn entries(letters: &str) -> Vec<Entry> {
         let entry = |(letter, number): (char, u64)| {
             let id = Id::new(day(number));
-            let origin = Origin { store: letter.into(), revision: number, tokens: None };
+            let origin =
+                Origin { store: letter.into(), revision: number, tokens: None, libraries: Libraries::default() };
             let state = match letter {
                 '-' => State::Incomplete,
                 '?' => State::Unreadable(Error::damaged(&id, "a test")),

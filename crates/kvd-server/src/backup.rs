@@ -9,12 +9,15 @@ use kvd_rest::authorization::UNCONFIRMED;
 use kvd_rest::body::Format;
 use kvd_rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
 use kvd_rest::export::Export;
-use kvd_store::{Account, CLIENTS, CommandRef, Context, Exporting, Principal, Store, StoreError, list_tokens};
+use kvd_store::{
+    Account, CLIENTS, CommandRef, Context, Exporting, Principal, Store, StoreError, list_libraries, list_tokens,
+};
 use kvd_types::{Command, Key, ReadOnly};
 use tokio::sync::mpsc::{self, Sender, UnboundedSender};
 use tokio::sync::oneshot;
 use tracing::error;
 
+use crate::rest::functions::sources;
 use crate::state::{ServerState, State, backup_schedule};
 
 /// A request from the backup thread.
@@ -108,8 +111,9 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
         return Err(StoreError::NoLeader);
     }
     let tokens = tokens.lines().any(|line| line.starts_with("[token.")).then_some(tokens);
+    let libraries = sources(&*list_libraries(store, &Principal::Anyone).await?);
 
-    let origin = |revision| Reply::Origin(Origin { store: store.epoch().to_string(), revision, tokens });
+    let origin = |revision| Reply::Origin(Origin { store: store.epoch().to_string(), revision, tokens, libraries });
     let export = Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor };
     let account = Account::new(&CLIENTS, None);
     match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, Some(&account)).await? {

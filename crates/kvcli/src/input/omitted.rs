@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use kvd_client::Libraries;
+
 use super::item::bad;
 use crate::exit::Failure;
 
@@ -35,13 +37,29 @@ impl Partial {
     }
 }
 
-/// Counts, by type, of the entries that kvd cannot import.
+const LIBRARY: &str = "function library";
+
+/// Counts, by type, of the entries that are not part of the imported keys.
 #[derive(Clone, Default)]
-pub(crate) struct SkippedCounts(Arc<Mutex<BTreeMap<String, u64>>>);
+pub(crate) struct SkippedCounts {
+    kinds: Arc<Mutex<BTreeMap<String, u64>>>,
+    libraries: Arc<Mutex<Libraries>>,
+}
 
 impl SkippedCounts {
     pub(super) fn add(&self, kind: String) {
         *self.kinds().entry(kind).or_default() += 1;
+    }
+
+    /// Keeps a function library, which counts as skipped until it is taken.
+    pub(super) fn add_library(&self, source: Vec<u8>) {
+        self.add(LIBRARY.to_owned());
+        self.libraries.lock().unwrap_or_else(PoisonError::into_inner).sources.insert(source);
+    }
+
+    pub(crate) fn take_libraries(&self) -> Libraries {
+        self.kinds().remove(LIBRARY);
+        std::mem::take(&mut self.libraries.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -54,7 +72,7 @@ impl SkippedCounts {
     }
 
     fn kinds(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kinds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

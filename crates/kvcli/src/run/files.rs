@@ -15,7 +15,7 @@ use kvd_rest::body::Format;
 use kvd_rest::database::Selection;
 use kvd_rest::import::{END_BYTES, items_at_end};
 
-use super::{Connection, selection};
+use super::{Connection, libraries, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, FileFormat};
@@ -97,6 +97,12 @@ pub(super) fn export(
     }
     if prefix.is_empty() && !has_db_flag {
         warn_of_other_databases(output, connection.selected_database().unwrap_or_default().number(), &other_databases)?;
+    }
+    if prefix.is_empty()
+        && connection.selection == Some(Selection::All)
+        && let Some(warning) = libraries::export_warning(client)
+    {
+        output.warn(warning)?;
     }
     Ok(Exit::Ok)
 }

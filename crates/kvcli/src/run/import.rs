@@ -7,12 +7,16 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget};
+use kvd_client::Libraries;
+use kvd_client::blocking::Client;
 use kvd_files::expand;
 use kvd_rest::body::{Format, Message as _};
 use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 
+use super::backup::advised;
 use super::export_lines::{KeyLines, Renamed};
 use super::files::{SPINNER, bar_template, styled};
+use super::libraries::{count_of_libraries, unsupported};
 use super::upload::ImportError;
 use super::{Connect, count_of_keys, selection, upload};
 use crate::exit::{Exit, Failure};
@@ -128,7 +132,7 @@ impl ImportFile {
 }
 
 /// Prints the keys of the file.
-fn dry_run(file: ImportFile, output: &mut Output) -> Result<Exit, Failure> {
+fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<Exit, Failure> {
     let mut count = 0;
     let name = file.name.clone();
     let left_out = file.read_lines(|lines| {
@@ -145,10 +149,26 @@ fn dry_run(file: ImportFile, output: &mut Output) -> Result<Exit, Failure> {
         "{} would be sent, which the server can still reject or skip; nothing was sent",
         count_of_keys(count)
     ))?;
+    if let Some(libraries) = take_libraries(&left_out, arguments) {
+        output.note(format_args!("{} would be loaded", count_of_libraries(libraries.sources.len())))?;
+    }
     if !left_out.is_empty() {
         return Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{name}: would skip: {left_out}")));
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the libraries to load, if there are any. They affect all clients, so an import that is limited to a prefix, a database
+/// or some of the keys skips them.
+fn take_libraries(left_out: &SkippedCounts, arguments: &Import) -> Option<Libraries> {
+    let is_whole =
+        arguments.prefix.is_none() && arguments.database.is_none() && matches!(arguments.mode, ImportMode::Upsert);
+    is_whole.then(|| left_out.take_libraries()).filter(|libraries| !libraries.is_empty())
+}
+
+fn load_libraries(client: &Client, libraries: &Libraries) -> Result<(), Failure> {
+    client.libraries()?.ok_or_else(unsupported)?;
+    Ok(client.add_libraries(libraries)?)
 }
 
 pub(super) fn import(
@@ -163,7 +183,7 @@ pub(super) fn import(
     let file = ImportFile::open(&arguments.file, form, arguments.database, &partial, files)?.add_prefix(prefix)?;
     output.notes(files)?;
     if arguments.dry_run {
-        return dry_run(file, output);
+        return dry_run(file, arguments, output);
     }
 
     let name = &file.name;
@@ -207,7 +227,7 @@ pub(super) fn import(
     let (answer, revisions) =
         answer.map_err(|error| refused(error, name, file.parse_error.take(), file.is_snapshot))?;
 
-    let is_empty = answer.items == 0;
+    let mut is_empty = answer.items == 0;
     if let Some(missing) = partial.missing() {
         output.warn(missing)?;
     }
@@ -219,6 +239,14 @@ pub(super) fn import(
     }
 
     let left_out = file.left_out;
+    if let Some(libraries) = take_libraries(&left_out, arguments) {
+        load_libraries(client, &libraries)
+            .map_err(|failure| advised(failure, "the keys were imported, but not the function libraries"))?;
+        is_empty = false;
+        if output.view.is_human_readable() {
+            output.note(format_args!("loaded {}", count_of_libraries(libraries.sources.len())))?;
+        }
+    }
     if !left_out.is_empty() {
         let error = anyhow::anyhow!("{name}: skipped: {left_out}");
         let outcome = match arguments.database {

@@ -50,6 +50,7 @@ mod files;
 mod health;
 mod import;
 pub(crate) mod job;
+mod libraries;
 mod lock;
 mod login;
 mod messages;

@@ -57,6 +57,8 @@ mod tests {
     use std::fs;
     use std::time::Duration;
 
+    use kvd_rest::functions::Libraries;
+
     use super::*;
     use crate::manifest::MANIFEST;
     use crate::{Manifest, Origin};
@@ -72,7 +74,8 @@ mod tests {
             let path = directory.path().join(id.to_string());
             fs::create_dir(&path).unwrap();
             if let Some(store) = store {
-                let origin = Origin { store: store.to_owned(), revision: number, tokens: None };
+                let origin =
+                    Origin { store: store.to_owned(), revision: number, tokens: None, libraries: Libraries::default() };
                 let manifest = Manifest { id, origin, keys: number, parts: Vec::new() };
                 fs::write(path.join(MANIFEST), manifest.encode()).unwrap();
             }

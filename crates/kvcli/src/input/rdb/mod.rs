@@ -220,10 +220,7 @@ impl Snapshot {
                 opcode::FIELD => self.read_field()?,
                 opcode::IDLE_TIME => self.skip(&[Part::Number])?,
                 opcode::FREQUENCY => self.skip(&[Part::Bytes(1)])?,
-                opcode::FUNCTIONS => {
-                    self.skip(&[Part::Text])?;
-                    self.left_out.add("function library".to_owned());
-                }
+                opcode::FUNCTIONS => self.left_out.add_library(self.input.text()?),
                 opcode::OF_MODULE => self.skip(&[Part::Number, Part::OfModule])?,
                 unknown @ opcode::LOWEST.. => {
                     let reason = format!("found a record of unknown type {unknown} (RDB version {})", self.version);

@@ -78,6 +78,7 @@ impl Backup<'_> {
     fn attempt(&self, output: &mut Output) -> Result<Manifest, Stopped> {
         let tokens = if self.with_tokens { self.tokens()? } else { None };
         let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
+        let libraries = client.libraries()?.unwrap_or_default();
 
         // The export's revision lies between the two checks.
         require_whole(&client)?;
@@ -90,7 +91,7 @@ impl Backup<'_> {
             return Err(Stopped::Permanently(Failure::new(Exit::Server, error)));
         };
 
-        let writer = self.repository.writer(Origin { store, revision: export.revision().0, tokens });
+        let writer = self.repository.writer(Origin { store, revision: export.revision().0, tokens, libraries });
         let progress = if output.shows_progress() {
             styled(ProgressBar::no_length(), "{spinner} backed up {bytes}, {bytes_per_sec}, {elapsed}")
         } else {

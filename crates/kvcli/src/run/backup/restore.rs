@@ -20,6 +20,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
 use crate::render::Output;
 use crate::run::access::describe;
+use crate::run::libraries::{count_of_libraries, unsupported};
 use crate::run::write::confirmed;
 use crate::run::{count_of_keys, upload};
 
@@ -51,6 +52,7 @@ pub(super) fn restore(
         None => mark_and_clear(client, &manifest, arguments.replace),
     };
     prepared
+        .and_then(|()| load_libraries(writer.as_ref().unwrap_or(client), &manifest, arguments.replace))
         .and_then(|()| load(repository, writer.as_ref().unwrap_or(client), output, &manifest))
         .and_then(|()| Ok(writer.as_ref().unwrap_or(client).delete(RESTORE_KEY).map(drop)?))
         .and_then(|()| tokens.apply(client))
@@ -158,6 +160,12 @@ fn prepare(
         require_empty(client)?;
     }
 
+    let libraries = &manifest.origin.libraries;
+    let current_libraries = client.libraries()?;
+    if current_libraries.is_none() && !libraries.is_empty() {
+        return Err(unsupported());
+    }
+
     let limits = client.info()?.limits;
     if let Some(policy @ ("evict" | "volatile")) = limits.memory_policy.as_deref() {
         output.warn(format_args!(
@@ -180,6 +188,8 @@ fn prepare(
     if arguments.replace {
         output.note(compare(manifest, client.stats()?.keys))?;
         losses.push("every key in all databases".to_owned());
+        let lost = current_libraries.unwrap_or_default().sources.difference(&libraries.sources).count();
+        losses.extend((lost > 0).then(|| count_of_libraries(lost)));
     }
     losses.extend((!changes.revoke.is_empty()).then(|| format!("the current tokens {}", changes.revoke.join(", "))));
     if !losses.is_empty() && !arguments.yes && !confirmed(output, &losses.join(" and "))? {
@@ -257,6 +267,17 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
         for (_, database) in databases(client).skip(1) {
             database.delete_all()?;
         }
+    }
+    Ok(())
+}
+
+/// Loads the backup's function libraries. The store keeps those with other names, unless `replace` is set.
+fn load_libraries(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), Failure> {
+    let libraries = &manifest.origin.libraries;
+    if replace && client.libraries()?.unwrap_or_default() != *libraries {
+        client.set_libraries(libraries)?;
+    } else if !replace && !libraries.is_empty() {
+        client.add_libraries(libraries)?;
     }
     Ok(())
 }

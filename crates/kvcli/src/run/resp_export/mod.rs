@@ -14,9 +14,9 @@ use kvd_rest::body::Format;
 
 use self::commands::Translator;
 use self::records::Decoder;
-use super::Connect;
 use super::export_lines::unreadable;
 use super::files::{empty_export, export_interrupted, into_file, report_file, spinner, warn_of_other_databases};
+use super::{Connect, libraries};
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
 use crate::input::Records;
@@ -37,6 +37,7 @@ struct Summary {
     database: u8,
     /// The databases that have keys and were not exported.
     other_databases: Vec<u8>,
+    libraries_warning: Option<String>,
 }
 
 pub(super) fn export(
@@ -62,7 +63,7 @@ pub(super) fn export(
         None => write(&mut output.out),
     };
     progress.finish_and_clear();
-    let Summary { prefix, revision, keys, content_types, database, other_databases } = summary?;
+    let Summary { prefix, revision, keys, content_types, database, other_databases, libraries_warning } = summary?;
 
     if let Some(path) = &arguments.file {
         report_file(output, path, &prefix, keys == 0)?;
@@ -73,6 +74,9 @@ pub(super) fn export(
     if content_types > 0 {
         output
             .warn(format_args!("keys written without their content type, which Redis cannot store: {content_types}"))?;
+    }
+    if let Some(warning) = libraries_warning {
+        output.warn(warning)?;
     }
     if prefix.is_empty() && !has_db_flag {
         warn_of_other_databases(output, database, &other_databases)?;
@@ -95,7 +99,8 @@ fn write_commands(
 
     let connection = connect()?;
     let options = ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format: Format::Json };
-    let pieces = connection.require_no_tx("an export")?.export(options)?;
+    let client = connection.require_no_tx("an export")?;
+    let pieces = client.export(options)?;
     let revision = pieces.revision();
     let other_databases = pieces.other_databases().to_vec();
 
@@ -121,7 +126,8 @@ fn write_commands(
     translator.finish()?;
 
     let database = connection.selected_database().unwrap_or_default().number();
-    Ok(Summary { prefix, revision, keys, content_types, database, other_databases })
+    let libraries_warning = if prefix.is_empty() { libraries::export_warning(client) } else { None };
+    Ok(Summary { prefix, revision, keys, content_types, database, other_databases, libraries_warning })
 }
 
 /// Returns the commands that replace a key with these records, in the Redis protocol.
