@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::Client;
+use kvd_client::{Client, Libraries};
 use serde_json::json;
 
 use super::records::Name;
@@ -59,6 +59,8 @@ pub(super) struct Comparison {
     pub(super) unlisted: u64,
     /// The number of keys that differ because the source has just changed them.
     pub(super) changing: u64,
+    /// How the target's function libraries differ, if they do, and the source's libraries.
+    pub(super) libraries: Option<(DifferenceKind, Libraries)>,
 }
 
 impl Comparison {
@@ -80,6 +82,11 @@ impl Comparison {
         self.listed.values().filter(|kind| **kind != DifferenceKind::Missing).count()
     }
 
+    /// Returns whether a repair overwrites or deletes a function library.
+    pub(super) fn overwrites_libraries(&self) -> bool {
+        matches!(self.libraries, Some((DifferenceKind::Different, _)))
+    }
+
     /// `repaired` is the number of keys that were repaired before this comparison, if the user has asked for that.
     pub(super) fn print(&self, repaired: Option<u64>, output: &mut Output) -> Result<(), Failure> {
         let count = self.differences();
@@ -91,6 +98,9 @@ impl Comparison {
             let examples: Vec<_> = examples.collect();
             let mut document =
                 json!({"keys": self.keys, "differences": count, "changing": self.changing, "examples": examples});
+            if let Some((kind, _)) = self.libraries {
+                document["libraries"] = kind.name().into();
+            }
             if let Some(repaired) = repaired {
                 document["repaired"] = repaired.into();
             }
@@ -101,6 +111,9 @@ impl Comparison {
             writeln!(output.out, "{}\t{}\t{}", kind.name(), name.db, escape(&name.key))?;
         }
         writeln!(output.out, "keys {}\ndifferences {count}\nchanging {}", self.keys, self.changing)?;
+        if let Some((kind, _)) = self.libraries {
+            writeln!(output.out, "libraries {}", kind.name())?;
+        }
         if let Some(repaired) = repaired {
             writeln!(output.out, "repaired {repaired}")?;
         }

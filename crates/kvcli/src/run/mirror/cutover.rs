@@ -18,7 +18,7 @@ use kvd_client::{AccessMode, Client};
 use super::copy::staging_key;
 use super::proof::Proof;
 use super::records::Lines;
-use super::session::Session;
+use super::session::{Session, copy_libraries};
 use super::target::{Phase, Target, access_mode, is_final, open, read_state, require_mirror};
 use super::{ATTEMPTS_MAX, Backoff, Executor, Stopped, UNFINISHED, async_client, check_pair, connect, key_progress};
 use crate::exit::{Exit, Failure};
@@ -172,6 +172,7 @@ async fn finish(
             source.set_access(&AccessMode::read_only(reason)).await?;
             session.reach(&source.exact_position().await?).await?;
             Box::pin(proof.finish(&mut session)).await?;
+            copy_libraries(source, &session.target).await?;
 
             // Storing the position first proves that the target has not lost earlier writes.
             session.save([].iter()).await?;

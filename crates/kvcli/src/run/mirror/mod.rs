@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `session` | Copies the source and applies its changes, until the first error |
 //! | `copy` | Replaces keys in the target with those of an export |
+//! | `libraries` | Copies the function libraries |
 //! | `verify`, `comparison` | Compare two stores of any kind, and report the result |
 //! | `exports` | Compares and repairs two kvd stores |
 //! | `cutover`, `proof` | Move the right to write from the source to the target, once the stores are equal |
@@ -16,6 +17,7 @@ mod comparison;
 mod copy;
 mod cutover;
 mod exports;
+mod libraries;
 mod proof;
 mod records;
 mod redis;

@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use kvd_client::{Client, ExportOptions, Format, ListOptions, ListValues, Position, StatusCode};
 
 use super::copy::{Selection, copy, staging_key};
+use super::libraries::{self, Poll};
 use super::records::{Change, Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
 use super::target::{Claim, Phase, Target, absent, databases, evicts, require_no_eviction};
@@ -45,6 +46,7 @@ pub(super) struct Session<'a> {
     /// The source's positions that the target has not reached, each with the time at which it was read.
     probes: VecDeque<(u64, Position)>,
     probed_at: Option<Instant>,
+    libraries_poll: Poll,
     progress: ProgressBar,
 }
 
@@ -104,6 +106,10 @@ impl<'a> Session<'a> {
         let info = source.info().await?;
         let mut target = target.claim(Some(&info.epoch), phase).await?;
 
+        if !copy_libraries(source, &target).await? {
+            output.note("note: the source's token may not list functions, so function libraries are not copied")?;
+        }
+
         let resumed = match target.state.position.as_deref().and_then(Position::parse) {
             None => None,
             Some(position) => match source.changes(&position).await {
@@ -138,6 +144,7 @@ impl<'a> Session<'a> {
             changed: Changed::Unknown,
             probes: VecDeque::new(),
             probed_at: None,
+            libraries_poll: Poll::default(),
             progress: progress(output, "{spinner} {msg}"),
         })
     }
@@ -299,6 +306,9 @@ impl<'a> Session<'a> {
         let probed_at_ms = now_ms();
         let newest = self.source.recent_position().await?;
         self.check_evictions().await?;
+        if self.libraries_poll.begin() {
+            copy_libraries(self.source, &self.target).await?;
+        }
         require_same(self.source, &self.target).await?;
 
         let behind = self.position.behind(&newest);
@@ -340,6 +350,13 @@ async fn require_same(source: &Client, target: &Claim) -> Result<(), Stopped> {
     }
     let advice = "if the source is lost, open the target with `kvcli mirror cutover --force`";
     Err(Stopped::conflict("another store now answers at the source's address", advice))
+}
+
+/// Gives the target the source's function libraries. Returns `false` if the source refuses to list them.
+pub(super) async fn copy_libraries(source: &Client, target: &Claim) -> Result<bool, Stopped> {
+    let Some(wanted) = libraries::read(source).await? else { return Ok(false) };
+    require_same(source, target).await?;
+    libraries::copy(&wanted, &target.client).await.map(|()| true)
 }
 
 /// Copies all keys, and starts to queue the later changes. The target keeps serving its old keys until they are replaced.

@@ -1,13 +1,13 @@
 //! The `mirror verify` command, which compares two stores and can repair the second one.
 
 use anyhow::anyhow;
-use kvd_client::Client;
+use kvd_client::{Client, Libraries};
 
-use super::comparison::{Comparison, wait_for_mirror};
+use super::comparison::{Comparison, DifferenceKind, wait_for_mirror};
 use super::records::Name;
 use super::redis::{self, Address, Kvd, Pair, Primaries, Role, Store};
-use super::target::read_state;
-use super::{Backoff, Stopped, exports, key_progress};
+use super::target::{Claim, read_state};
+use super::{Backoff, Stopped, exports, key_progress, libraries, now_ms};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
 use crate::run::count_of_keys;
@@ -68,7 +68,7 @@ pub(super) async fn verify(
 
     // Only a further comparison shows that the repairs have lasted. It also lists the differences that did not fit in memory.
     let mut repaired = 0;
-    while repairs && !comparison.listed.is_empty() {
+    while repairs && (!comparison.listed.is_empty() || comparison.libraries.is_some()) {
         Box::pin(repair(source, target, &comparison, repair_mode == Repair::AcceptingLoss)).await?;
         repaired += comparison.listed.len() as u64;
 
@@ -100,11 +100,39 @@ async fn compare_once(source: &Location, target: &Location, output: &mut Output)
     }
     let progress = key_progress(output, "compared", opened_source.store().count_keys().await?);
 
-    if let (Location::Kvd(source), Location::Kvd(target)) = (source, target) {
-        return exports::compare_while_following(source, target, &progress).await;
-    }
     let opened_target = target.open(Role::Target).await?;
-    redis::compare(Pair { source: opened_source.store(), target: opened_target.store() }, &progress).await
+    let stores = Pair { source: opened_source.store(), target: opened_target.store() };
+    let mut comparison = match (source, target) {
+        (Location::Kvd(source), Location::Kvd(target)) => {
+            exports::compare_while_following(source, target, &progress).await?
+        }
+        _ => redis::compare(stores, &progress).await?,
+    };
+    drop(progress);
+
+    for store in [stores.source, stores.target] {
+        if let Some(warning) = store.unlisted_libraries_warning().await? {
+            output.warn(warning)?;
+        }
+    }
+    comparison.libraries = compare_libraries(stores, target).await?;
+    Ok(comparison)
+}
+
+/// Returns a difference between the function libraries, unless a running mirror has only yet to copy a change.
+async fn compare_libraries(
+    stores: Pair<'_>,
+    target: &Location,
+) -> Result<Option<(DifferenceKind, Libraries)>, Stopped> {
+    let difference = stores.library_difference().await?;
+    let next_poll_ms = now_ms() + libraries::POLL_PERIOD.as_millis() as u64;
+
+    if let (Some((_, expected)), Location::Kvd(target)) = (&difference, target)
+        && wait_for_mirror(target, Some(next_poll_ms)).await?
+    {
+        return Ok(stores.library_difference().await?.filter(|(_, current)| current == expected));
+    }
+    Ok(difference)
 }
 
 async fn repair(
@@ -119,15 +147,17 @@ async fn repair(
     }
     if !accepts_loss && may_lose_data(comparison, target).await? {
         let keys = count_of_keys(comparison.overwritten());
-        let message =
-            format!("a repair would overwrite or delete {keys} of the target, which may be newer than the source");
+        let libraries = if comparison.overwrites_libraries() { " and function libraries" } else { "" };
+        let message = format!(
+            "a repair would overwrite or delete {keys}{libraries} of the target, which may be newer than the source"
+        );
         return Err(
             Stopped::conflict(&message, "check --from and --to; if the source is right, add --accept-loss").into()
         );
     }
 
     let names: Vec<Name> = comparison.listed.keys().cloned().collect();
-    Ok(match (source, target) {
+    match (source, target) {
         (Location::Kvd(source), Location::Kvd(target)) => exports::repair(source, target, names).await,
         (Location::Redis(source), Location::Kvd(target)) => {
             redis::repair_kvd(source, target, &names, accepts_loss).await
@@ -136,12 +166,19 @@ async fn repair(
             let source = source.open(Role::Source).await?;
             redis::repair_redis(source.store(), &Primaries::open(target).await?, &names).await
         }
+    }?;
+
+    let Some((kind, wanted)) = &comparison.libraries else { return Ok(()) };
+    Ok(match target {
+        Location::Kvd(target) => libraries::copy(wanted, &Claim::borrow(target).await?.client).await,
+        Location::Redis(target) => redis::repair_libraries(&Primaries::open(target).await?, *kind, wanted).await,
     }?)
 }
 
 /// Returns whether a repair replaces values that the target's own clients may have written. Only a mirror writes to its target.
 async fn may_lose_data(comparison: &Comparison, target: &Location) -> Result<bool, Stopped> {
-    Ok(comparison.overwritten() > 0 && !target.has_mirror(Role::Target).await?)
+    let overwrites = comparison.overwritten() > 0 || comparison.overwrites_libraries();
+    Ok(overwrites && !target.has_mirror(Role::Target).await?)
 }
 
 async fn require_equal(comparison: &Comparison, target: &Location, was_repaired: bool) -> Result<(), Failure> {
@@ -158,6 +195,11 @@ async fn require_equal(comparison: &Comparison, target: &Location, was_repaired:
             _ => "to give the target the source's version of these keys, add --repair",
         };
         return Err(Failure::new(Exit::Conflict, error).hint(advice));
+    }
+    if comparison.libraries.is_some() {
+        let flags = if may_lose_data(comparison, target).await? { "--repair --accept-loss" } else { "--repair" };
+        return Err(Failure::new(Exit::Conflict, anyhow!("the stores have different function libraries"))
+            .hint(format!("to replace the target's libraries with the source's, add {flags}")));
     }
     if comparison.changing == 0 {
         return Ok(());

@@ -21,6 +21,7 @@ use super::store::{Group, Kvd, Scan, Store, strings};
 use super::{databases, fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
+use crate::run::libraries::unsupported;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
 use crate::run::mirror::target::{Target, read_state, require_no_eviction};
@@ -194,7 +195,8 @@ impl Report {
         }
 
         report.check_commands(&commands, &infos, source.is_cluster(), target.client()).await?;
-        report.check_extensions(&infos[0]);
+        report.check_libraries(Store::Redis(&source), &infos[0], target.client()).await?;
+        report.check_modules(&infos[0]);
         report.check_memory(target.client(), &target_info).await?;
         report.check_limits(&infos, &target_info);
         report.advise_on_settings(&infos[0]);
@@ -351,13 +353,19 @@ impl Report {
         Ok(())
     }
 
-    fn check_extensions(&mut self, info: &Info) {
-        if let Some(libraries @ 1..) = info.number("number_of_libraries") {
-            self.problems.push(format!(
-                "kvd does not support functions (libraries on the source: {libraries}); send their code with EVAL instead"
-            ));
+    /// Reports the function libraries that the mirror cannot copy.
+    async fn check_libraries(&mut self, source: Store<'_>, info: &Info, target: &Client) -> Result<(), Stopped> {
+        let has_libraries = info.number("number_of_libraries").is_some_and(|count| count > 0);
+        if let Some(warning) = source.unlisted_libraries_warning().await? {
+            let findings = if has_libraries { &mut self.problems } else { &mut self.notes };
+            findings.push(format!("{warning}; grant +function|list, or load them into the target after the cut-over"));
+        } else if has_libraries && target.libraries().await?.is_none() {
+            self.obstacles.push(unsupported().at("the target"));
         }
+        Ok(())
+    }
 
+    fn check_modules(&mut self, info: &Info) {
         let modules = info.with_prefix("module").filter(|(suffix, _)| suffix.is_empty());
         for module in modules.filter_map(|(_, fields)| part(fields, "name")) {
             if !BUILT_IN_MODULES.contains(&module) {
@@ -533,9 +541,9 @@ async fn estimate_comparison(primaries: &Primaries, reported_keys: u64) -> Resul
     let sampled = sampled.max(1) as u64;
     let time = started_at.elapsed().mul_f64(COMPARISON_FACTOR * keys as f64 / sampled as f64);
 
-    // A comparison also sends one EXISTS for each key of the target.
+    // A comparison also sends one EXISTS for each key of the target, and one FUNCTION LIST to each primary.
     let reads = (primaries.sent_commands() - sent_before_sample).saturating_mul(keys) / sampled;
-    let commands = sent_before_sample - sent_before_scan + reads + keys;
+    let commands = sent_before_sample - sent_before_scan + reads + keys + primaries.nodes.len() as u64;
     Ok(Estimate { keys, time, commands })
 }
 

@@ -327,11 +327,12 @@ async fn sweep_completely(session: &mut Session, progress: &ProgressBar) -> Resu
 }
 
 /// Copies the last changes of a source that takes no writes, and compares every key that was copied since its last comparison.
+/// Then copies and compares the function libraries.
 async fn prove_copies(session: &mut Session) -> Result<(), Stopped> {
     for _ in 0..COPIES_MAX {
         session.catch_up().await?;
         if session.verify_copies().await? == 0 {
-            return Ok(());
+            return session.copy_libraries().await;
         }
     }
     Err(stays_different())

@@ -15,6 +15,7 @@ use super::replication::Position;
 use super::store::{Kvd, Scan, Store};
 use crate::escape::escape;
 use crate::run::mirror::Stopped;
+use crate::run::mirror::comparison::DifferenceKind;
 use crate::run::mirror::target::{History, State};
 
 /// Returns the current history of each primary.
@@ -130,33 +131,39 @@ pub(super) async fn require_no_loss(source: &Primaries, target: &Kvd, state: &St
     }
 
     let stores = Pair { source: Store::Redis(source), target: Store::Kvd(target) };
+    let shows_restarts = source.nodes.iter().all(|node| node.info.shows_restarts());
     let mut scan = Scan::start(stores.target, None).await?;
     while let Some(mut names) = scan.next(stores.target).await? {
         names.retain(|name| !name.is_staging_key());
         let Some(difference) = stores.differences(&names).await?.pop() else { continue };
 
-        let example = format!("`{}` in database {}", escape(&difference.name.key), difference.name.db);
-        let shows_loss =
-            source.nodes.iter().all(|node| node.info.shows_restarts()) || stores.source.count_keys().await? == 0;
-        return Err(if shows_loss { probable_loss(&example) } else { undetectable_loss(&example) });
+        let name = difference.name;
+        let data = format!("keys of the target, such as `{}` in database {}", escape(&name.key), name.db);
+        let shows_loss = shows_restarts || stores.source.count_keys().await? == 0;
+        return Err(if shows_loss { probable_loss(&data) } else { undetectable_loss(&data) });
+    }
+
+    if let Some((DifferenceKind::Different, _)) = stores.library_difference().await? {
+        let data = "function libraries of the target";
+        return Err(if shows_restarts { probable_loss(data) } else { undetectable_loss(data) });
     }
     Ok(())
 }
 
-fn probable_loss(example: &str) -> Stopped {
+fn probable_loss(data: &str) -> Stopped {
     let message = format!(
         "the source may have restarted without its data, or lost writes in a restart or failover; following it would \
-         replace or delete keys of the target, such as {example}"
+         replace or delete {data}"
     );
     let advice = "`kvcli mirror verify` lists the differences; to keep the target's keys, run `kvcli mirror cutover \
         --force` without --from; to replace them with the source's, add --accept-loss to the command that has just failed";
     Stopped::conflict(&message, advice)
 }
 
-fn undetectable_loss(example: &str) -> Stopped {
+fn undetectable_loss(data: &str) -> Stopped {
     let message = format!(
         "the source reports neither a run ID nor a replication ID, so the mirror cannot tell new writes from a loss of \
-         data; following it would replace or delete keys of the target, such as {example}"
+         data; following it would replace or delete {data}"
     );
     let advice = "unless you know that the source has lost data, its values are the newer ones: repeat the command with \
         --accept-loss to copy them; `kvcli mirror verify` lists the differences";

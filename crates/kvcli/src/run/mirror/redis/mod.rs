@@ -17,6 +17,7 @@
 //! | `notifications`, `schedule` | Receive keyspace notifications and schedule comparisons instead, if the source refuses PSYNC |
 //! | `copier`, `import`, `large_keys` | Write keys to the target, and limit how often a large key is copied |
 //! | `compare`, `digest` | Find the keys in which two stores differ |
+//! | `functions` | Reads, compares and repairs function libraries |
 //! | `normalize` | Converts a value to the form in which kvd stores or compares it |
 //! | `databases` | Finds the databases that have keys, and draws random keys from them |
 //! | `store`, `values`, `streams` | Read the keys of Redis or kvd, with DUMP or with ordinary commands |
@@ -36,6 +37,7 @@ mod databases;
 mod digest;
 mod feeds;
 mod fence;
+mod functions;
 mod hidden_commands;
 mod history;
 mod import;
@@ -65,6 +67,7 @@ pub(super) use self::check::check;
 use self::check::require_suitable;
 pub(super) use self::compare::Pair;
 pub(super) use self::cutover::cutover;
+pub(super) use self::functions::repair_libraries;
 pub(super) use self::primaries::Primaries;
 pub(super) use self::repair::{repair_kvd, repair_redis};
 use self::session::Session;

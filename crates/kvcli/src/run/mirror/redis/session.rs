@@ -16,10 +16,11 @@ use super::feeds::{Feeds, Start};
 use super::primaries::Primaries;
 use super::schedule::Schedule;
 use super::snapshot::SnapshotReader;
-use super::store::Kvd;
+use super::store::{Kvd, Store};
 use super::{disconnected, history, replication};
 use crate::render::Output;
 use crate::run::mirror::copy::staging_key;
+use crate::run::mirror::libraries::{self, Poll};
 use crate::run::mirror::records::{Lines, Name};
 use crate::run::mirror::target::{History, Phase, Target, read_state, require_no_eviction};
 use crate::run::mirror::{Stopped, key_progress, now_ms, progress};
@@ -42,6 +43,8 @@ pub(super) struct Session {
     /// The ends of the source's histories that the target has not reached, each after the Unix time at which it was read.
     probes: VecDeque<(u64, Vec<History>)>,
     probed_at: Option<Instant>,
+    /// `None` if the source refuses to list its function libraries.
+    libraries_poll: Option<Poll>,
     /// The newest time whose writes the target is known to have, apart from the deferred large keys.
     synced_at_ms: Option<u64>,
     /// The longest time to apply a batch since the last probe.
@@ -81,6 +84,7 @@ impl Session {
         let is_new = claim.state.sequence == 1;
         claim.state.source = address.to_string();
         let (feeds, start) = Box::pin(Feeds::start(&source, &claim.state)).await?;
+        let libraries_poll = Store::Redis(&source).libraries().await?.map(|_| Poll::default());
 
         let mut pace = tokio::time::interval(STEP_PERIOD);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,6 +94,7 @@ impl Session {
             feeds,
             probes: VecDeque::new(),
             probed_at: None,
+            libraries_poll,
             batch_time: Duration::ZERO,
             schedule: Schedule::default(),
             pace,
@@ -109,6 +114,7 @@ impl Session {
         if !self.feeds.belong_to(&self.copier.read_histories().await?) {
             return Err(disconnected(Role::Source, "it has a new replication ID"));
         }
+        self.copy_libraries().await?;
 
         let target = &mut self.copier.target;
         if !matches!(start, Start::Nothing) && target.state.position.take().is_some() {
@@ -169,6 +175,17 @@ impl Session {
         Ok(())
     }
 
+    /// Gives the target the source's function libraries, unless the source has refused to list them from the start.
+    pub(super) async fn copy_libraries(&self) -> Result<(), Stopped> {
+        if self.libraries_poll.is_none() {
+            return Ok(());
+        }
+        let wanted = self.copier.stores().source.libraries().await?;
+        let wanted =
+            wanted.ok_or_else(|| disconnected(Role::Source, "it now refuses to list its function libraries"))?;
+        libraries::copy(&wanted, &self.copier.target.client).await
+    }
+
     /// Returns whether the source reports every change.
     pub(super) fn sees_all_changes(&self) -> bool {
         self.feeds.are_complete()
@@ -227,6 +244,7 @@ impl Session {
         let started_at = Instant::now();
         let started_at_ms = now_ms();
 
+        self.copy_libraries().await?;
         let mut walk = Walk::start(self.copier.stores(), None).await?;
         let differences = Box::pin(self.sweep_along(&mut walk, progress)).await?;
 
@@ -322,6 +340,11 @@ impl Session {
         let probed_at_ms = now_ms();
         let histories = self.copier.read_histories().await?;
         self.copier.track_owners().await?;
+
+        // Without PSYNC, each comparison of all keys copies the libraries instead, because a service can bill each command.
+        if self.sees_all_changes() && self.libraries_poll.as_mut().is_some_and(Poll::begin) {
+            self.copy_libraries().await?;
+        }
 
         // Notifications may cover only some writes, and the others reach the target with the next comparison.
         if !self.sees_all_changes() {

@@ -1,0 +1,57 @@
+//! Copies function libraries to a kvd store. Their changes have no position, so a mirror polls the source and compares.
+
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use kvd_client::{Client, Libraries, StatusCode};
+
+use super::Stopped;
+use crate::exit::{Exit, Failure};
+use crate::run::libraries::unsupported;
+
+pub(super) const POLL_PERIOD: Duration = Duration::from_secs(1);
+
+/// The time of the last poll.
+#[derive(Default)]
+pub(super) struct Poll(Option<Instant>);
+
+impl Poll {
+    /// Returns whether a poll is due, and if so records it.
+    pub(super) fn begin(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|at| at.elapsed() >= POLL_PERIOD);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// Returns the libraries of a kvd store, or `None` if the token may not list them. An older server has no libraries.
+pub(super) async fn read(store: &Client) -> Result<Option<Libraries>, Stopped> {
+    match store.libraries().await {
+        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Ok(None),
+        libraries => Ok(Some(libraries?.unwrap_or_default())),
+    }
+}
+
+/// Replaces the target's libraries if they differ from `wanted`, and then compares them again.
+pub(super) async fn copy(wanted: &Libraries, target: &Client) -> Result<(), Stopped> {
+    match target.libraries().await? {
+        Some(found) if found == *wanted => return Ok(()),
+        None if wanted.is_empty() => return Ok(()),
+        None => return Err(Stopped::Permanently(unsupported().at("the target"))),
+        Some(_) => target.set_libraries(wanted).await.map_err(|error| match error.status() {
+            Some(StatusCode::UNPROCESSABLE_ENTITY) => {
+                let failure = Failure::from(error).at("the target cannot load the source's function libraries");
+                Stopped::Permanently(failure.hint("change or delete the library on the source"))
+            }
+            _ => error.into(),
+        })?,
+    }
+
+    if target.libraries().await?.as_ref() != Some(wanted) {
+        let error = anyhow!("the target's function libraries differ after they were copied");
+        return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
+    }
+    Ok(())
+}
