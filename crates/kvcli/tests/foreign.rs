@@ -2,6 +2,8 @@
 
 use kvd_testkit::Server;
 
+use crate::backups::libraries;
+
 /// Runs kvcli and returns its standard output, standard error and exit code.
 pub(crate) fn kvcli(server: &Server, args: &[&str]) -> (String, String, i32) {
     let output = server.launch().command("kvcli").args(["--url", &server.url()]).args(args).output().unwrap();
@@ -14,12 +16,10 @@ pub(crate) fn sample(name: &str) -> String {
 }
 
 #[test]
-fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
+fn redis_snapshot_is_imported_and_skipped_databases_are_reported() {
     let server = Server::start();
     let (_, stderr, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
-    assert_eq!(code, 8, "{stderr}");
-    let others = "skipped: 1 function library\n";
-    assert!(stderr.contains(others) && !stderr.contains("--database N"), "{stderr}");
+    assert_eq!(code, 0, "{stderr}");
 
     let (_, stderr, code) = kvcli(&server, &["import", "--database", "9", &sample("redis-7.0.rdb")]);
     assert!(code == 8 && stderr.contains("nothing was imported from database 9"), "{stderr}");
@@ -38,6 +38,26 @@ fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
     assert_eq!(kvcli(&server, &["--db", "5", "list"]).0, "elsewhere\n");
     assert_eq!(kvcli(&server, &["import", "--database", "3", &sample("redis-7.0.rdb")]).2, 8);
     assert_eq!(kvcli(&server, &["get", "elsewhere"]).0, "1");
+}
+
+#[test]
+fn only_an_import_of_a_whole_snapshot_loads_its_libraries() {
+    let server = Server::start();
+    let import = |flags: &[&str]| kvcli(&server, &[&["import", &sample("redis-7.0.rdb")], flags].concat());
+
+    for flags in [["--prefix", "old/"], ["--database", "0"], ["--mode", "insert"]] {
+        let (_, stderr, code) = import(&flags);
+        assert!(code == 8 && stderr.contains("skipped: 1 function library"), "{stderr}");
+    }
+    let (_, stderr, code) = import(&["--dry-run"]);
+    assert!(code == 0 && stderr.contains("1 function library would be loaded"), "{stderr}");
+    assert!(libraries::has(&server, ""));
+
+    libraries::set(&server, "a1");
+    assert_eq!(import(&[]).2, 0);
+    let mut expected = libraries::libraries("a1");
+    expected.sources.insert(b"#!lua name=mylib\nredis.register_function('f', function() return 1 end)".to_vec());
+    assert_eq!(libraries::client(&server).libraries().unwrap(), Some(expected));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod credentials;
 mod directory;
 mod forks;
 mod incomplete;
+pub(crate) mod libraries;
 mod mirror;
 mod mock;
 mod prefix;

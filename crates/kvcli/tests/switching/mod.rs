@@ -1,4 +1,4 @@
 //! Tests of moving data between kvd and Redis or Valkey. `make test-switching` runs those that need the servers.
 
 mod export;
-mod mirror;
+pub(crate) mod mirror;

@@ -26,14 +26,7 @@ fn check_reports_what_applications_would_miss() {
         let output = mirror_command(&format!("{check} --json")).output().unwrap();
         assert_eq!(output.status.code(), Some(5));
 
-        let mut expected = vec![
-            "1 keys in database 17",
-            "CLIENT NO-TOUCH",
-            "FCALL (calls on the source: 2)",
-            "FUNCTION LOAD",
-            "functions (libraries on the source: 1)",
-            "memory.max is 8",
-        ];
+        let mut expected = vec!["1 keys in database 17", "CLIENT NO-TOUCH", "memory.max is 8"];
         expected.extend((flavor == Flavor::Redis).then_some("limits.value_bytes_max"));
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let problems = report["problems"].as_array().unwrap();

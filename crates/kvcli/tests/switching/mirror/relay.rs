@@ -11,7 +11,7 @@ use kvd_testkit::{RespConnection, RespReply};
 type Filter = dyn Fn(&mut Vec<u8>) + Send + Sync;
 
 /// Starts a relay, and returns its URL.
-pub(super) fn start_relay(server: SocketAddr, filter: impl Fn(&mut Vec<u8>) + Send + Sync + 'static) -> String {
+pub(crate) fn start_relay(server: SocketAddr, filter: impl Fn(&mut Vec<u8>) + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     let filter: Arc<Filter> = Arc::new(filter);
@@ -47,7 +47,7 @@ pub(super) fn find(packet: &[u8], text: &str) -> Option<usize> {
 }
 
 /// Replaces the first occurrence of `text`.
-pub(super) fn replace(packet: &mut Vec<u8>, text: &str, replacement: &str) {
+pub(crate) fn replace(packet: &mut Vec<u8>, text: &str, replacement: &str) {
     if let Some(start) = find(packet, text) {
         packet.splice(start..start + text.len(), replacement.bytes());
     }

@@ -1,0 +1,172 @@
+//! Tests that backups and mirrors carry function libraries, and that exports warn of them.
+
+use std::fs;
+
+use kvd_client::Libraries;
+use kvd_client::blocking::Client;
+use kvd_testkit::{Nodes, Server};
+
+use super::schedule::{ids, location, wait_for_new_backup, wait_until};
+use super::{Operator, run_all};
+use crate::foreign::sample;
+use crate::switching::mirror::relay::{replace, start_relay};
+
+/// Returns a library for each word. A word is a one-letter name and a version, such as `a1`.
+pub(crate) fn libraries(words: &str) -> Libraries {
+    let source = |word: &str| {
+        let (name, version) = word.split_at(1);
+        format!("#!lua name={name}\nredis.register_function('{name}', function() return {version} end)").into_bytes()
+    };
+    words.split_whitespace().map(source).collect()
+}
+
+pub(crate) fn client(server: &Server) -> Client {
+    Client::new(kvd_client::Client::builder(&server.url()).build().unwrap()).unwrap()
+}
+
+pub(crate) fn set(server: &Server, words: &str) {
+    client(server).set_libraries(&libraries(words)).unwrap();
+}
+
+pub(crate) fn has(server: &Server, words: &str) -> bool {
+    client(server).libraries().unwrap() == Some(libraries(words))
+}
+
+#[test]
+fn restore_adds_or_replaces_libraries_unless_it_has_a_prefix() {
+    let operator = Operator::new();
+    let source = Server::start();
+    let manifest = |id: &str| fs::read_to_string(operator.path(&format!("saved/{id}/manifest.json"))).unwrap();
+    run_all(&source, &["SET key 1"]);
+
+    let plain = operator.ok(&source.url(), "backup create saved");
+    assert!(manifest(&plain).starts_with(r#"{"kvd_backup":1,"#) && !manifest(&plain).contains("libraries"));
+    set(&source, "a1 b1");
+    let id = operator.ok(&source.url(), "backup create saved");
+    assert!(manifest(&id).starts_with(r#"{"kvd_backup":2,"#));
+
+    let target = Server::start();
+    set(&target, "a2 c2");
+    for (flags, expected) in [
+        (format!("--id {id}"), "a1 b1 c2"),
+        (format!("--id {plain} --prefix k --replace --yes"), "a1 b1 c2"),
+        (format!("--id {id} --replace --yes"), "a1 b1"),
+        (format!("--id {plain} --replace --yes"), ""),
+        (format!("--id {id} --prefix k --replace --yes"), ""),
+    ] {
+        operator.ok(&target.url(), &format!("backup restore saved {flags}"));
+        assert!(has(&target, expected), "{flags}");
+    }
+
+    set(&target, "a1 c2");
+    operator.fails(&target.url(), "backup restore saved --replace", 2, "and 1 function library");
+}
+
+#[test]
+fn scheduled_backup_has_the_libraries() {
+    let operator = Operator::new();
+    let source = Server::start_with(&[&location(&operator), "--set=backup.every=1s", "--set=backup.keep=1000"]);
+    set(&source, "a1");
+    wait_for_new_backup(&source);
+
+    let nodes = Nodes::start_with(2, 1, &[]);
+    operator.ok(&nodes[0].url(), &format!("backup restore saved --id {}", ids(&operator).pop().unwrap()));
+    assert!(has(&nodes[0], "a1"));
+}
+
+#[test]
+fn local_read_lists_the_libraries_without_a_quorum() {
+    let mut nodes = Nodes::unpartitioned(2);
+    set(&nodes[1], "a1");
+    assert!(has(&nodes[0], "a1"));
+    nodes[1].kill();
+
+    let local_client = client(&nodes[0]).reading("local".parse().unwrap());
+    assert_eq!(local_client.libraries().unwrap(), Some(libraries("a1")));
+}
+
+#[test]
+fn export_of_a_whole_store_warns_of_libraries() {
+    let operator = Operator::new();
+    let server = Server::start();
+    let warns =
+        |line: &str| operator.fails(&server.url(), line, 0, "").contains("lacks the store's 2 function libraries");
+    run_all(&server, &["SET key 1"]);
+    assert!(!warns("export --db all"));
+
+    set(&server, "a1 b1");
+    assert!(warns("export --db all") && warns("export --format resp"));
+    assert!(!warns("export k --db all") && !warns("export k --format resp"));
+}
+
+#[test]
+fn mirror_follows_libraries_and_copies_them_at_the_cutover() {
+    let operator = Operator::new();
+    let source = Server::start();
+    let nodes = Nodes::start_with(2, 1, &[]);
+    let target = &nodes[0];
+    let stores = format!("--from {} --to {}", source.url(), target.url());
+    set(&source, "a1 b1");
+    set(target, "c1");
+
+    let running = operator.start_mirror(&source.url(), &target.url());
+    operator.wait_for_mirror(&target.url());
+    assert!(has(target, "a1 b1"));
+    set(&source, "a2");
+    operator.mirror(&format!("verify {stores}"), 0, "differences 0");
+    wait_until(|| has(target, "a2"));
+    drop(running);
+
+    // This change comes after the cut-over's first copy, so only the copy behind the fence can find it.
+    let source_client = client(&source);
+    let from = start_relay(source.address(), move |packet| {
+        if packet.starts_with(b"PUT /v1/admin/access") {
+            source_client.set_libraries(&libraries("a3")).unwrap();
+        }
+    });
+    operator.mirror(&format!("cutover --from {} --to {}", from.replace("redis", "http"), target.url()), 0, "");
+    assert!(has(target, "a3"));
+}
+
+#[test]
+fn verify_reports_and_repairs_libraries() {
+    let operator = Operator::new();
+    let source = Server::start();
+    let target = Server::start();
+    let verify = format!("verify --from {} --to {}", source.url(), target.url());
+    set(&source, "a1 b1");
+
+    operator.mirror(&verify, 5, "libraries missing");
+    operator.mirror(&format!("{verify} --repair"), 0, "");
+    assert!(has(&target, "a1 b1"));
+
+    set(&target, "a2 b1");
+    operator.mirror(&format!("{verify} --json"), 5, r#""libraries":"different""#);
+    operator.mirror(&format!("{verify} --repair"), 5, "add --accept-loss");
+    assert!(has(&target, "a2 b1"));
+    operator.mirror(&format!("{verify} --repair --accept-loss"), 0, "");
+    assert!(has(&target, "a1 b1"));
+}
+
+#[test]
+fn older_server_fails_only_if_it_must_receive_libraries() {
+    let operator = Operator::new();
+    let server = Server::start();
+    let older = Server::start();
+    let url = start_relay(older.address(), |packet| replace(packet, "/v1/functions", "/v1/unknown00"));
+    let url = url.replace("redis", "http");
+    run_all(&older, &["SET key 1"]);
+
+    operator.ok(&url, "backup create plain");
+    operator.ok(&url, "backup restore plain --replace --yes");
+    assert_eq!(operator.run(&url, "export --db all").2, "");
+    operator.mirror(&format!("cutover --from {url} --to {}", server.url()), 0, "the target accepts writes");
+    operator.ok(&url, "access read-write");
+
+    set(&server, "a1");
+    operator.ok(&server.url(), "backup create saved");
+    operator.fails(&url, "backup restore saved --replace --yes", 4, "the store was not changed");
+    operator.fails(&url, &format!("import {}", sample("redis-7.0.rdb")), 4, "the keys were imported, but not");
+    run_all(&older, &["FLUSHALL"]);
+    operator.mirror(&format!("run --from {} --to {url}", server.url()), 4, "too old");
+}
