@@ -12,7 +12,8 @@ use kvd_testkit::history::{Record, linearizable, merge, serializable};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
-    RESPONSE_MAX, RoundContext, across, conditions, expiry, jobs, locks, registers, scripts, transactions, writes,
+    RESPONSE_MAX, RoundContext, across, conditions, expiry, functions, jobs, locks, registers, scripts, transactions,
+    writes,
 };
 use crate::group::Group;
 use crate::settle::SETTLE;
@@ -103,6 +104,7 @@ pub(crate) fn during(
             .map(|partition| PartitionClients::begin(scope, context, *partition, has_scripts, has_jobs))
             .collect();
         let across = context.partitions.map(|_| scope.spawn(move || across::ask(context, holds_all)));
+        let library_client = has_scripts.then(|| scope.spawn(move || functions::ask(context)));
 
         pass(Duration::from_millis(500));
         let injected = fault();
@@ -125,6 +127,7 @@ pub(crate) fn during(
         outcome.slowest = *context.slowest.lock().unwrap_or_else(PoisonError::into_inner);
         outcome.grants = results.iter().map(|results| results.locks.len()).sum();
         let across = join(Vec::from_iter(across)).pop().transpose();
+        let library_versions = join(Vec::from_iter(library_client)).pop().transpose();
         settled?;
 
         if is_kvd && outcome.slowest > RESPONSE_MAX {
@@ -132,6 +135,9 @@ pub(crate) fn during(
         }
         outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
         let watched = watcher.map(Watcher::end).transpose()?;
+        if let Some(versions) = library_versions? {
+            functions::check(context, &versions)?;
+        }
 
         let mut revisions = Vec::new();
         for (partition, results) in context.active.iter().copied().zip(results) {

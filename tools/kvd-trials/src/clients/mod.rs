@@ -10,16 +10,18 @@
 //! | `expiry` | keys with a TTL | keys expire on time and do not reappear |
 //! | `locks` | `SET NX PX` locks | no lock is granted twice within its TTL |
 //! | `scripts` | a counter and a lock in Lua | mutual exclusion, and no lost or repeated increments |
+//! | `functions` | FUNCTION LOAD REPLACE and FCALL | a call never runs a library that has been replaced |
 //! | `jobs` | a job queue with LPUSH, LMOVE and BLMOVE | no acknowledged push or move is lost or repeated |
 //! | `across` | cross-partition requests | atomicity and strict serializability |
 //!
-//! `writes` spreads its keys over all partitions, and `across` over the active ones. Every other client stays in one
-//! active partition, which has its own history. A store without partitions counts as partition 0.
+//! `writes` spreads its keys over all partitions, and `across` and `functions` over the active ones. Every other client
+//! stays in one active partition, which has its own history. A store without partitions counts as partition 0.
 
 pub(crate) mod across;
 pub(crate) mod conditions;
 mod counts;
 pub(crate) mod expiry;
+pub(crate) mod functions;
 pub(crate) mod jobs;
 pub(crate) mod locks;
 pub(crate) mod registers;

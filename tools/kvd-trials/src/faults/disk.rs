@@ -141,6 +141,11 @@ impl Injection<'_> {
         // Wait until the other members have committed a write without the target. Otherwise an acknowledged write could
         // exist on only one of them, and the rolled-back member could help to elect a leader that lacks it.
         group.expect_writes(&self.others())?;
+        // With partitions, the same applies to the node group, which replicates the function libraries.
+        for at in self.others() {
+            let client = group.client(at);
+            until(SETTLE, || client.libraries().map_err(|error| format!("cannot list the libraries: {error}")))?;
+        }
 
         group.lab.note(self.target, "data directory rolled back");
         machine.run("cd /var/lib && mv kvd/kvd.log copy && rm -r kvd && mv copy kvd");
