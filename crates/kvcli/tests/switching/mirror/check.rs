@@ -21,12 +21,12 @@ fn check_reports_what_applications_would_miss() {
             mirror(&check, 0, &format!("memory.policy = \"{advice}\""));
         }
 
-        run_all(source.address(), &format!("{LIBRARY}\nFCALL one 0\nFCALL one 0\nCLIENT NO-TOUCH ON"));
+        run_all(source.address(), &format!("{LIBRARY}\nFCALL one 0\nFCALL one 0\nSCRIPT DEBUG NO"));
         run_all(source.address(), "SETRANGE large 70000000 x\nSELECT 17\nSET high 1");
         let output = mirror_command(&format!("{check} --json")).output().unwrap();
         assert_eq!(output.status.code(), Some(5));
 
-        let mut expected = vec!["1 keys in database 17", "CLIENT NO-TOUCH", "memory.max is 8"];
+        let mut expected = vec!["1 keys in database 17", "SCRIPT DEBUG", "memory.max is 8"];
         expected.extend((flavor == Flavor::Redis).then_some("limits.value_bytes_max"));
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let problems = report["problems"].as_array().unwrap();
