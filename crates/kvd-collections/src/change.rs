@@ -8,7 +8,8 @@ use kvd_tree::Disposal;
 use crate::keys::{
     ORDER_BYTES, PackedScore, number_of, score_from_order, score_of, score_order, with_index_key, with_member_key,
 };
-use crate::version::{Trees, Version};
+use crate::trees::Trees;
+use crate::version::Version;
 use crate::{Damaged, Direction, Edit, Kind, Section};
 
 const WRONG_KIND: Damaged = Damaged("an edit does not fit the type of its collection");

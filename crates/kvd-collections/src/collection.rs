@@ -195,8 +195,8 @@ impl Contents {
     }
 }
 
-/// Hashes, sets and sorted sets. The value of a set's member is empty, and [`Contents::decode_score`] reads that of a sorted set's.
-/// These methods do not skip expired fields.
+/// Hashes, sets and sorted sets. The value of a set's member is empty, and [`Contents::decode_score`] reads that of a
+/// sorted set's. These methods do not skip expired fields.
 impl Contents {
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
         if self.is_packed() {

@@ -12,7 +12,7 @@ use std::ptr;
 use kvd_tree::{Block, Format, request_lines};
 
 use crate::Kind;
-use crate::version::{NO_TREES, Trees};
+use crate::trees::{NO_TREES, Trees};
 
 /// The longest name in a packed collection.
 pub(crate) const PACKED_NAME_BYTES_MAX: usize = 255;

@@ -17,6 +17,7 @@ mod kind;
 mod pages;
 mod pieces;
 pub mod stream;
+mod trees;
 mod version;
 
 pub use account::MemoryAccount;

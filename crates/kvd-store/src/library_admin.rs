@@ -106,11 +106,6 @@ pub fn change_libraries<'a>(
     })
 }
 
-/// Waits for the changes that this server has already admitted.
-pub(crate) async fn wait_for_changes(store: &Store) {
-    drop(libraries_of(store).changing.lock().await);
-}
-
 async fn change_locally(
     store: &Store,
     change: &Arc<LibraryChange>,

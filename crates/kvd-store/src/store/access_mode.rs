@@ -21,7 +21,7 @@ use crate::access::Access;
 use crate::auth::authorize::Principal;
 use crate::error::StoreError;
 use crate::partitioned::rpc::WirePrincipal;
-use crate::{blocking, library_admin, partitioned};
+use crate::{blocking, partitioned};
 
 impl Store {
     /// Returns the access mode, which is `None` for a read-write store.
@@ -76,7 +76,9 @@ impl Store {
                 }
             };
 
-            library_admin::wait_for_changes(self).await;
+            // Wait for a change of the function libraries that this server has already admitted.
+            drop(self.local().storage.libraries.changing.lock().await);
+
             changed.map_err(|error| {
                 let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
                 error.explained(message)

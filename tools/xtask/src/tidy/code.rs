@@ -48,7 +48,6 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/lock/mod.rs", "polls its job"),
     ("crates/kvcli/src/run/lock/lease.rs", "paces renewals, and polls a lock and a clock that counts suspensions"),
     ("crates/kvd-server/src/rest/subscription.rs", "sends keep-alives"),
-    ("crates/kvd-store/src/library_admin.rs", "waits for the lease of an unreachable node to end"),
     ("crates/kvcli/src/run/mirror/mod.rs", "backs off while a store is unavailable"),
     ("crates/kvcli/src/run/mirror/redis/connection.rs", "paces the commands that keep a connection open"),
     ("crates/kvcli/src/run/mirror/redis/primaries.rs", "backs off while two nodes redirect to each other"),

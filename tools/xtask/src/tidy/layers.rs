@@ -56,6 +56,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-config",
             "kvd-engine",
             "kvd-platform",
+            "kvd-rdb",
             "kvd-redis",
             "kvd-resp",
             "kvd-script",
