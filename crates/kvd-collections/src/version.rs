@@ -6,7 +6,7 @@
 use std::ops::{Deref, Range};
 use std::{mem, ptr};
 
-use kvd_tree::{Block, Buffer, Disposal, Pair, Relocation, Tree, allocated_bytes, measure};
+use kvd_tree::{Block, Buffer, Disposal, Pair, Relocation, allocated_bytes, measure};
 
 use crate::account::{NODES_PER_DROP, Shard};
 use crate::contents::{Head, PACKED_NAME_BYTES_MAX, needs_trees, write_address};

@@ -82,7 +82,7 @@ pub fn not_in_multi(name: &str, is_of_data: bool) -> RespError {
     if !is_of_data {
         return REFUSED.into();
     }
-    let name = name.to_ascii_uppercase();
+    let name = name.replace('|', " ").to_ascii_uppercase();
     format!("{REFUSED}: send {name} outside MULTI").into()
 }
 

@@ -13,6 +13,9 @@ use crate::response::{Response, ResponseBuilder};
 
 pub const PATH: &str = "/v1/functions";
 
+/// The maximum stored size of all libraries. Every change writes or replicates all of them.
+pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
+
 /// A set of function libraries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

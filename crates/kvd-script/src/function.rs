@@ -39,6 +39,8 @@ pub struct Registration {
 /// The function to call.
 #[derive(Clone, Copy, Debug)]
 pub struct Callee<'a> {
+    /// Identifies the current set of libraries. When it changes, the variables of all libraries are reset.
+    pub catalog_id: u64,
     /// The source of the function's library, and its digest.
     pub source: &'a [u8],
     pub digest: Digest,

@@ -156,6 +156,8 @@ struct State {
     compiled: BTreeMap<Digest, RegistryKey>,
     /// The functions of the libraries whose code has run.
     libraries: BTreeMap<Digest, Vec<RegistryKey>>,
+    /// The [`Callee::catalog_id`] of those libraries.
+    catalog_id: u64,
     loader: Loader,
     /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
@@ -207,6 +209,7 @@ impl State {
             fields,
             compiled: BTreeMap::new(),
             libraries: BTreeMap::new(),
+            catalog_id: 0,
             loader,
             globals,
             has_inputs: Cell::new(false),
@@ -284,6 +287,10 @@ impl State {
 
     fn call(&mut self, callee: &Callee<'_>, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
         self.context.chunk.set(Chunk::Library);
+        if std::mem::replace(&mut self.catalog_id, callee.catalog_id) != callee.catalog_id {
+            self.libraries.clear();
+            self.lua.expire_registry_values();
+        }
         if !self.libraries.contains_key(&callee.digest) {
             let functions = self.load_library(callee.digest, callee.source)?;
             self.libraries.insert(callee.digest, functions.into_iter().map(|(_, function)| function).collect());

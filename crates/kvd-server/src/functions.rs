@@ -4,11 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_script::{Digest, Failure, Halt, Host, Interpreter, Registration, library_name};
-use kvd_store::{
-    Context, Function, LIBRARIES_BYTES_MAX, Library, LibraryChange, LibraryError, LibraryPolicy, Store,
-    change_libraries,
-};
+use kvd_store::{Context, Function, Library, LibraryChange, LibraryError, LibraryPolicy, Store, change_libraries};
 
 use crate::script_log::ScriptLog;
 use crate::state::ServerState;

@@ -72,7 +72,7 @@ pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data,
 pub use self::error::StoreError;
 pub use self::file_changes::{Changed, FileChanges};
 pub use self::libraries::Libraries;
-pub use self::libraries::catalog::{Catalog, Function, LIBRARIES_BYTES_MAX, Library, LibraryChange, LibraryPolicy};
+pub use self::libraries::catalog::{Catalog, Function, Library, LibraryChange, LibraryPolicy};
 pub use self::libraries::stored::{read_libraries, replicated_libraries, write_libraries};
 pub use self::library_admin::{
     LibraryError, change_libraries, confirm_libraries, list_libraries, must_confirm_function,

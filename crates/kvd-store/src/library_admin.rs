@@ -1,4 +1,5 @@
-//! Reads and changes the function libraries in every mode. Both are linearizable, and so are calls of functions:
+//! Reads and changes the function libraries in every mode. Both are linearizable, and a call never runs an older library than
+//! the last acknowledged change:
 //!
 //! - **A standalone server** writes its file, and then uses the new libraries.
 //! - **A cluster** replicates a compare-and-swap ([`LibraryHistory`](kvd_cluster::LibraryHistory)). A function runs on the
@@ -85,20 +86,20 @@ pub fn change_libraries<'a>(
 ) -> LocalBoxFuture<'a, Result<Arc<LibraryChange>, LibraryError>> {
     Box::pin(async move {
         cx.principal.authorize(&Access::Libraries).map_err(StoreError::from)?;
-        let turn = Arc::clone(&libraries_of(store).changing).lock_owned().await;
+        let lock = Arc::clone(&libraries_of(store).changing).lock_owned().await;
         let mode = store.read_only(cx.principal).await?;
         if !ReadOnly::admits(mode.as_ref(), cx.writer) {
             return Err(StoreError::from(ReadOnly::refusal(mode.as_ref())).into());
         }
 
-        // A blocking thread continues if the client goes away, so it must keep the turn.
-        let (change, turn) = blocking::run(move |_| (prepare(), turn)).await?;
+        // A blocking thread continues if the client goes away, so it must hold the lock.
+        let (change, lock) = blocking::run(move |_| (prepare(), lock)).await?;
         let change = Arc::new(change.map_err(LibraryError::Refused)?);
         match store.group() {
-            None => change_locally(store, &change, turn).await?,
+            None => change_locally(store, &change, lock).await?,
             Some(group) => {
                 replicate(store, &group.member, &change).await?;
-                drop(turn);
+                drop(lock);
                 wait_for_nodes(store).await;
             }
         }
@@ -109,12 +110,12 @@ pub fn change_libraries<'a>(
 async fn change_locally(
     store: &Store,
     change: &Arc<LibraryChange>,
-    turn: OwnedMutexGuard<()>,
+    lock: OwnedMutexGuard<()>,
 ) -> Result<(), LibraryError> {
     let libraries = Arc::clone(libraries_of(store));
     let change = Arc::clone(change);
     let changing = blocking::run(move |_| {
-        let _turn = turn;
+        let _lock = lock;
         let Some(next) = libraries.current().apply(&change).map_err(LibraryError::Refused)? else { return Ok(()) };
         let failed = |error| StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the libraries: {error}"));
         Ok(libraries.store(next).map_err(failed)?)

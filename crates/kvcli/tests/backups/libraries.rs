@@ -63,6 +63,25 @@ fn restore_adds_or_replaces_libraries_unless_it_has_a_prefix() {
 }
 
 #[test]
+fn restore_changes_nothing_if_the_libraries_are_refused() {
+    let operator = Operator::new();
+    let source = Server::start();
+    run_all(&source, &["SET key 1"]);
+    set(&source, "a1");
+    operator.ok(&source.url(), "backup create saved");
+
+    let target = Server::start();
+    let clashing = Libraries::from_iter([b"#!lua name=other\nredis.register_function('a', function() end)".to_vec()]);
+    client(&target).set_libraries(&clashing).unwrap();
+    operator.fails(&target.url(), "backup restore saved", 8, "the store was not changed");
+
+    assert_eq!(client(&target).libraries().unwrap(), Some(clashing));
+    run_all(&target, &["FUNCTION DELETE other"]);
+    operator.ok(&target.url(), "backup restore saved");
+    assert!(has(&target, "a1"));
+}
+
+#[test]
 fn scheduled_backup_has_the_libraries() {
     let operator = Operator::new();
     let source = Server::start_with(&[&location(&operator), "--set=backup.every=1s", "--set=backup.keep=1000"]);
@@ -108,6 +127,9 @@ fn mirror_follows_libraries_and_copies_them_at_the_cutover() {
     let stores = format!("--from {} --to {}", source.url(), target.url());
     set(&source, "a1 b1");
     set(target, "c1");
+    operator.mirror(&format!("cutover {stores}"), 5, "it has function libraries");
+    assert!(has(target, "c1"));
+    run_all(target, &["FUNCTION FLUSH"]);
 
     let running = operator.start_mirror(&source.url(), &target.url());
     operator.wait_for_mirror(&target.url());

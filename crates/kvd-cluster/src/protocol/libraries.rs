@@ -57,6 +57,8 @@ pub(crate) fn apply_changes(entries: &mut Tokens, mut changes: Tokens) {
 #[cfg(test)]
 mod tests {
     use kvd_testkit::scaled;
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 
@@ -69,22 +71,23 @@ mod tests {
     #[test]
     fn each_change_applies_at_most_once_and_its_proposer_learns_the_truth() {
         for seed in 0..scaled(200) as u64 {
-            let mut random = fastrand::Rng::with_seed(seed);
+            let mut random = StdRng::seed_from_u64(seed);
             let mut entries = Tokens::new();
             let mut states = vec![state(&entries)];
             let mut proposals = Vec::new();
 
             for id in 0..600 {
-                let (base, text) = states[states.len() - 1 - random.usize(..2).min(states.len() - 1)].clone();
+                let (base, text) =
+                    states[states.len() - 1 - random.random_range(0..2_usize).min(states.len() - 1)].clone();
                 proposals.push((id, base.propose(id, &format!("{text}<{id}>")), base));
 
-                let delay = if random.u8(..8) == 0 { random.usize(..proposals.len()) } else { 0 };
+                let delay = if random.random_ratio(1, 8) { random.random_range(0..proposals.len()) } else { 0 };
                 let before = state(&entries).1;
                 apply_changes(&mut entries, proposals[proposals.len() - 1 - delay].1.clone());
                 let (history, text) = state(&entries);
                 assert!(text.starts_with(&before), "seed {seed}: a change was lost");
 
-                let (id, _, base) = &proposals[random.usize(..proposals.len())];
+                let (id, _, base) = &proposals[random.random_range(0..proposals.len())];
                 let copies = text.matches(&format!("<{id}>")).count();
                 assert!(copies <= 1, "seed {seed}");
                 assert!(history.includes(*id, base).is_none_or(|has| has == (copies == 1)), "seed {seed}");

@@ -85,7 +85,13 @@ impl Harness {
 
     /// Calls the first function that a library registers.
     pub(crate) fn call(&mut self, source: &str, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
-        let callee = Callee { source: source.as_bytes(), digest: Digest::of(source.as_bytes()), index: 0, name: "f" };
+        let callee = Callee {
+            catalog_id: 1,
+            source: source.as_bytes(),
+            digest: Digest::of(source.as_bytes()),
+            index: 0,
+            name: "f",
+        };
         self.execute(arguments, |interpreter, run, reply| interpreter.call(&callee, run, reply))
     }
 

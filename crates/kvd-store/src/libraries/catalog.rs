@@ -4,10 +4,8 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use anyhow::{Context as _, ensure};
+use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use minicbor::{Decode, Encode};
-
-/// The maximum size of the stored form. Every change writes or replicates all of it.
-pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 
 /// The start of the stored form, whose last byte is the version of the format.
 const MAGIC: &[u8; 8] = b"kvdfunc\x01";
@@ -62,6 +60,8 @@ pub struct Catalog {
     libraries: Vec<Library>,
     /// The index of each function's library and its index there, sorted by the function's name in lower case.
     functions: Vec<(usize, usize)>,
+    /// A random number that distinguishes this catalog from an earlier one with the same libraries.
+    id: u64,
 }
 
 fn compare_ignoring_case(first: &[u8], second: &[u8]) -> Ordering {
@@ -89,7 +89,11 @@ impl Catalog {
         }
         functions
             .sort_by_cached_key(|(library, index)| libraries[*library].functions[*index].name.to_ascii_lowercase());
-        Ok(Catalog { libraries, functions })
+        Ok(Catalog { libraries, functions, id: fastrand::u64(..) })
+    }
+
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     pub fn libraries(&self) -> &[Library] {

@@ -210,7 +210,7 @@ fn a_refused_change_keeps_the_libraries() {
     assert!(restore(client, &before[1..], "FLUSH").contains("checksum"));
 
     client.run_line("MULTI");
-    assert!(client.run_line("FUNCTION FLUSH").contains("outside MULTI"));
+    assert!(client.run_line("FUNCTION FLUSH").contains("send FUNCTION FLUSH outside MULTI"));
     client.run_line("DISCARD");
     assert_eq!(ask(server.address(), "PUT /v1/admin/access", br#"{"mode":"read-only"}"#).status, 204);
     assert!(client.run_line("FUNCTION FLUSH").contains("read-only"));
@@ -238,6 +238,12 @@ fn a_function_sees_nothing_of_other_runs() {
         end)";
     load(client, cached);
     expect(client, "FCALL size 0 500000; FCALL size 0 500000", &["(integer) 500000", "(integer) 500000"]);
+
+    expect(client, "FUNCTION FLUSH", &["OK"]);
+    for size in ["1", "2"] {
+        load(client, cached);
+        expect(client, &format!("FCALL size 0 {size}; FUNCTION DELETE cached"), &[&format!("(integer) {size}"), "OK"]);
+    }
 }
 
 #[test]

@@ -38,6 +38,7 @@ pub(super) fn restore(
         return Ok(output.note("nothing was restored")?);
     };
 
+    let was_open = access_mode(client)?.is_some_and(|mode| !mode.is_read_only);
     let writer = close(repository, client, output, &manifest, arguments.replace)?;
     let mut advice = format!(
         "the store is only partly restored: fix the cause, and repeat the command with --replace --id {}",
@@ -47,12 +48,23 @@ pub(super) fn restore(
         advice = format!("{advice}; the store stays read-only; {REOPEN}");
     }
 
+    // The libraries come first, because the server loads all of them or none.
+    if let Err(error) = load_libraries(writer.as_ref().unwrap_or(client), &manifest, arguments.replace) {
+        if !error.status().is_some_and(|status| status.is_client_error()) {
+            return Err(advised(error, &advice));
+        }
+        if was_open && writer.is_some() {
+            client.set_access(&AccessMode::read_write()).map_err(|error| advised(error, REOPEN))?;
+        }
+        let failure = Failure::from(error).at("the backup's function libraries");
+        return Err(advised(failure, "the store was not changed"));
+    }
+
     let prepared = match &writer {
         Some(writer) => clear(writer, arguments.replace),
         None => mark_and_clear(client, &manifest, arguments.replace),
     };
     prepared
-        .and_then(|()| load_libraries(writer.as_ref().unwrap_or(client), &manifest, arguments.replace))
         .and_then(|()| load(repository, writer.as_ref().unwrap_or(client), output, &manifest))
         .and_then(|()| Ok(writer.as_ref().unwrap_or(client).delete(RESTORE_KEY).map(drop)?))
         .and_then(|()| tokens.apply(client))
@@ -272,7 +284,7 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
 }
 
 /// Loads the backup's function libraries. The store keeps those with other names, unless `replace` is set.
-fn load_libraries(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), Failure> {
+fn load_libraries(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), kvd_client::Error> {
     let libraries = &manifest.origin.libraries;
     if replace && client.libraries()?.unwrap_or_default() != *libraries {
         client.set_libraries(libraries)?;

@@ -321,6 +321,13 @@ impl Target {
                 }
             }
         }
+
+        if self.client.libraries().await?.is_some_and(|libraries| !libraries.is_empty()) {
+            return Err(Stopped::conflict(
+                "the target is not empty: it has function libraries",
+                "check --to, or delete the libraries there with `kvcli redis FUNCTION FLUSH`",
+            ));
+        }
         Ok(())
     }
 }

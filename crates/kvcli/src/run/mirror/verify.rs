@@ -71,6 +71,9 @@ pub(super) async fn verify(
     while repairs && (!comparison.listed.is_empty() || comparison.libraries.is_some()) {
         Box::pin(repair(source, target, &comparison, repair_mode == Repair::AcceptingLoss)).await?;
         repaired += comparison.listed.len() as u64;
+        if comparison.libraries.is_some() {
+            output.note("copied the source's function libraries")?;
+        }
 
         let before = std::mem::replace(&mut comparison, compare(source, target, output).await?);
         if before.unlisted == 0 || comparison.differences() >= before.differences() {

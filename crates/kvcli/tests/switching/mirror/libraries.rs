@@ -63,12 +63,12 @@ fn source_that_refuses_to_list_libraries_is_mirrored_without_them() {
     let source = start_source(Flavor::Valkey, "user default on nopass ~* &* +@all -function|list");
     let target = Server::start();
     let stores = stores(&source.url(), &target.url());
-    set(&target, "b1");
     mirror(&format!("check {stores}"), 0, "note: the source refuses FUNCTION LIST");
 
     load(source.address(), "a1");
     mirror(&format!("check {stores}"), 5, "problem: the source refuses FUNCTION LIST");
     assert!(cut_over(&stores).contains("neither copied nor compared"));
+    set(&target, "b1");
     mirror(&format!("verify {stores}"), 0, "neither copied nor compared");
     assert!(has(&target, "b1"));
 }

@@ -6,9 +6,9 @@ use kvd_engine::Position;
 use kvd_redis::{Function, Policy, glob};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
+use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_store::{
-    Catalog, LIBRARIES_BYTES_MAX, Library, LibraryChange, LibraryError, LibraryPolicy, Store, change_libraries, claims,
-    list_libraries,
+    Catalog, Library, LibraryChange, LibraryError, LibraryPolicy, Store, change_libraries, claims, list_libraries,
 };
 
 use crate::functions;

@@ -313,7 +313,13 @@ impl Runner {
 
         let is_long = self.context.borrow().limit.scope() == Scope::Long;
         let _running = is_long.then(|| self.shared.long_jobs.start_function(&function.name));
-        let callee = Callee { source: &library.source, digest: Digest(library.digest), index, name: &function.name };
+        let callee = Callee {
+            catalog_id: catalog.id(),
+            source: &library.source,
+            digest: Digest(library.digest),
+            index,
+            name: &function.name,
+        };
         self.run_code(Code::Function(&callee), is_read_only, eval, output)
     }
 

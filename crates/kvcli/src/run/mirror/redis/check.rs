@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use kvd_client::{Client, InfoAnswer, InfoLimits, RedisReply};
 use kvd_rest::copies::MIRROR_KEY;
+use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use serde_json::json;
 
 use super::address::{Address, Role};
@@ -361,6 +362,13 @@ impl Report {
             findings.push(format!("{warning}; grant +function|list, or load them into the target after the cut-over"));
         } else if has_libraries && target.libraries().await?.is_none() {
             self.obstacles.push(unsupported().at("the target"));
+        } else if has_libraries {
+            let bytes: usize = source.libraries().await?.unwrap_or_default().sources.iter().map(Vec::len).sum();
+            if bytes > LIBRARIES_BYTES_MAX {
+                self.problems.push(format!(
+                    "the function libraries have {bytes} bytes, but kvd stores at most {LIBRARIES_BYTES_MAX}; delete unused ones"
+                ));
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kvd_client::{Libraries, RedisReply};
 
+use super::address::Role;
 use super::compare::Pair;
 use super::connection::{Connection, accepted, is_refusal, unexpected};
 use super::primaries::Primaries;
@@ -16,7 +17,8 @@ const LIST: &str = "FUNCTION LIST";
 
 impl Store<'_> {
     /// Returns the libraries, or `None` if the store refuses to list them. Each primary of a cluster has libraries of its own. If
-    /// they differ, the result has each name's library from the first primary that has the name.
+    /// they differ, a source has each name's library from the first primary that has the name. A target has only the libraries
+    /// that all its primaries have.
     pub(in crate::run::mirror) async fn libraries(self) -> Result<Option<Libraries>, Stopped> {
         let primaries = match self {
             Store::Kvd(kvd) => return Box::pin(libraries::read(&kvd.client)).await,
@@ -34,10 +36,13 @@ impl Store<'_> {
             for entry in &entries {
                 let library = field(entry, "library_name").zip(field(entry, "library_code"));
                 let (name, source) = library.ok_or_else(|| unexpected(LIST))?;
-                sources.entry(name.clone()).or_insert_with(|| source.to_vec());
+                let (first, copies) = sources.entry(name.clone()).or_insert_with(|| (source.to_vec(), 0));
+                *copies += usize::from(first[..] == source[..]);
             }
         }
-        Ok(Some(sources.into_values().collect()))
+
+        let counts = |copies: usize| matches!(self.role(), Role::Source) || copies == primaries.nodes.len();
+        Ok(Some(sources.into_values().filter(|(_, copies)| counts(*copies)).map(|(source, _)| source).collect()))
     }
 
     /// Returns a warning if the store may have libraries, but refuses to list them.
@@ -70,20 +75,16 @@ impl Pair<'_> {
     }
 }
 
-/// Loads `libraries` into each primary, and deletes all other libraries unless some are only missing.
+/// Loads `libraries` into each primary atomically, and deletes all other libraries unless some are only missing.
 pub(in crate::run::mirror) async fn repair_libraries(
     target: &Primaries,
     kind: DifferenceKind,
     libraries: &Libraries,
 ) -> Result<(), Stopped> {
+    let payload = kvd_rdb::dump_libraries(libraries.sources.iter().map(Vec::as_slice));
+    let policy: &[u8] = if kind == DifferenceKind::Missing { b"REPLACE" } else { b"FLUSH" };
     for node in &target.nodes {
-        let mut connection = Connection::open(&node.address).await?;
-        if kind != DifferenceKind::Missing {
-            connection.call(&["FUNCTION", "FLUSH"]).await?;
-        }
-        for source in &libraries.sources {
-            connection.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", source]).await?;
-        }
+        Connection::open(&node.address).await?.call(&[&b"FUNCTION"[..], b"RESTORE", &payload, policy]).await?;
     }
     Ok(())
 }

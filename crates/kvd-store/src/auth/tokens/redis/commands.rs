@@ -24,8 +24,11 @@ const PUBLISHING: &[&str] = &["publish", "spublish"];
 const SUBSCRIBING: &[&str] = &["subscribe", "psubscribe", "ssubscribe"];
 
 /// The commands that every token with write access may run. Their exclusion is only reported, so that such users stay importable.
-const FOR_ALL_WRITERS: [(&[u8], &str); 3] =
-    [(b"function", "FUNCTION"), (b"restore", "RESTORE"), (b"@dangerous", "RESTORE")];
+const FOR_ALL_WRITERS: [(&[u8], &str); 3] = [
+    (b"function", "FUNCTION LOAD if it may write every key"),
+    (b"restore", "RESTORE on its keys"),
+    (b"@dangerous", "RESTORE on its keys"),
+];
 
 /// The administrative commands. A token that is not an admin enforces their exclusion, except for [`FOR_ALL_WRITERS`].
 const ADMINISTRATIVE: &str = "\

@@ -98,7 +98,7 @@ impl Permissions {
             remarks.push(format!("the token may still run {commands}"));
         }
         for command in self.commands.tolerated_writes.iter().filter(|_| self.commands.writes) {
-            remarks.push(format!("the token may still run {command}, as far as it may write"));
+            remarks.push(format!("the token may still run {command}"));
         }
 
         if self.channels.is_none() && (self.commands.publishes() || self.commands.subscribes()) {
