@@ -124,8 +124,8 @@ const REDIS_TIP: &str = "to run a Redis command, use `kvcli redis COMMAND ARGUME
 const UNDO_TIP: &str = "if the server keeps history, `kvcli history KEY` lists a key's versions, and \
                         `kvcli rollback KEY --to 3` restores one";
 
-const DUMP_TIP: &str = "`kvcli export` writes the keys, and `kvcli redis DUMP KEY` writes one value in Redis's format. \
-                        To inspect a data directory, use `kvd` instead of `kvcli`";
+const DUMP_TIP: &str = "`kvcli export` writes the keys, and `kvcli redis -o raw DUMP KEY > value.dump` saves one value in \
+                        Redis's format. To inspect a data directory, use `kvd` instead of `kvcli`";
 
 const RESTORE_TIP: &str =
     "to restore a backup, use `kvcli backup restore LOCATION`; to load an export, use `kvcli import FILE`";

@@ -1,7 +1,6 @@
 //! The messages of the commands that carry function libraries, or leave them out.
 
 use anyhow::anyhow;
-use kvd_client::StatusCode;
 use kvd_client::blocking::Client;
 
 use crate::exit::{Exit, Failure};
@@ -16,14 +15,10 @@ pub(super) fn unsupported() -> Failure {
         .hint("upgrade the server")
 }
 
-/// Returns a warning if the store has libraries, which no export contains.
+/// Returns a warning if the store is known to have libraries, which no export contains. The export is complete without this
+/// advice, so a failure to list them is not reported.
 pub(super) fn export_warning(client: &Client) -> Option<String> {
-    match client.libraries() {
-        Ok(libraries) => libraries.filter(|libraries| !libraries.is_empty()).map(|libraries| {
-            let count = count_of_libraries(libraries.sources.len());
-            format!("this export lacks the store's {count}; use `kvcli backup`, or FUNCTION DUMP and FUNCTION RESTORE")
-        }),
-        Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => None,
-        Err(error) => Some(format!("this export lacks any function libraries, and they cannot be listed: {error}")),
-    }
+    let libraries = client.libraries().ok()?.filter(|libraries| !libraries.is_empty())?;
+    let count = count_of_libraries(libraries.sources.len());
+    Some(format!("this export lacks the store's {count}; use `kvcli backup`, or FUNCTION DUMP and FUNCTION RESTORE"))
 }
