@@ -16,7 +16,10 @@ from harness.process import temporary_lab
 from harness.resp import encode
 from harness.usage import resident_bytes
 
-# The size of each of the two fills. Larger shapes get fewer keys.
+# The number of keys in each of the two fills. kvd tolerates 8 MiB of free blocks, so fewer keys give a less exact result.
+TYPICAL_KEYS = 1_000_000
+
+# The limits on a fill of the shapes that vary in size.
 KEYS_MAX, MEMBERS_MAX = 400_000, 4_000_000
 
 # The time for the servers to return their buffers.
@@ -81,7 +84,7 @@ def fill(servers: list[Store], shape: Shape, keys: range) -> list[int]:
 
 
 def compare(shape: Shape, programs: list[Program]) -> None:
-    step = min(KEYS_MAX, MEMBERS_MAX // shape.members)
+    step = TYPICAL_KEYS if shape in TYPICAL else min(KEYS_MAX, MEMBERS_MAX // shape.members)
     with temporary_lab(programs[0].path.parent) as lab:
         servers = [Store(lab, build) for build in programs]
         before = fill(servers, shape, range(step))
