@@ -70,6 +70,11 @@ def export_file(records: list[dict[str, str | bytes]]) -> bytes:
     return "".join(json.dumps(line) + "\n" for line in lines).encode()
 
 
+def libraries() -> dict[str, list[str]]:
+    source = "#!lua name=l\nredis.register_function('f', function() end) --" + MACROS["MEGABYTE"]
+    return {"sources_b64": [base64.b64encode(source.encode()).decode()]}
+
+
 def command_cases(path: str) -> list[Case]:
     """Returns the cases for a route that takes an array of Redis commands."""
     return [
@@ -137,6 +142,9 @@ COMMANDS = [
     *route("reply", "POST /v1/redis", lambda: expand("lrange @list 0 -1")),
     *route("value", "POST /v1/redis", lambda: expand("set @new VALUE")),
     *route("arguments", "POST /v1/redis", lambda: expand("mset [new# v]")),
+    *route("value", "PUT /v1/functions", libraries, clients=20),
+    *route("value", "POST /v1/functions", libraries, clients=20),
+    *route("reply", "GET /v1/functions"),
     *command_cases("/v1/redis/pipeline"),
     *command_cases("/v1/redis/multi-exec"),
 ]
