@@ -27,8 +27,8 @@ impl LibraryHistory {
         Tokens::from([(NAME.to_owned(), Some(format!("{COMMENT}{} {text}", ids.join(","))))])
     }
 
-    /// Returns whether the change `id`, which was proposed after `base`, has taken effect. Returns `None` if too many changes
-    /// have followed to tell.
+    /// Returns whether the change `id`, which was proposed after `base`, has taken effect. Returns `None` if the history no
+    /// longer reaches back to `base`.
     pub fn includes(&self, id: u64, base: &LibraryHistory) -> Option<bool> {
         let is_included = self.0.contains(&id);
         let reaches_base = self.0.len() < HISTORY_MAX || base.0.first().is_some_and(|newest| self.0.contains(newest));

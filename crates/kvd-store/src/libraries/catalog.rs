@@ -35,7 +35,7 @@ pub struct Function {
     pub flags: Vec<String>,
 }
 
-/// What happens to the existing libraries when others are added.
+/// The treatment of the existing libraries when others are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LibraryPolicy {
     /// All stay, and a name that is taken is an error.
