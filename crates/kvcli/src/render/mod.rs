@@ -126,8 +126,7 @@ impl Output {
     pub(crate) fn note(&mut self, message: impl Display) -> io::Result<()> {
         self.out.flush()?;
         if !self.quiet {
-            // A closed standard error does not fail the command.
-            let _ = writeln!(io::stderr(), "{message}");
+            print_diagnostic(format!("{message}\n"));
         }
         Ok(())
     }
@@ -144,8 +143,7 @@ impl Output {
     /// Prints a warning on standard error, even with `--quiet`.
     pub(crate) fn warn(&mut self, message: impl Display) -> io::Result<()> {
         self.out.flush()?;
-        // A closed standard error does not fail the command.
-        let _ = writeln!(io::stderr(), "warning: {message}");
+        print_diagnostic(format!("warning: {message}\n"));
         Ok(())
     }
 
@@ -172,14 +170,18 @@ impl Output {
         let _ = self.out.flush();
         let Some(error) = &failure.error else { return };
 
-        let mut stderr = anstream::AutoStream::auto(io::stderr());
         let red = AnsiColor::Red.on_default().bold();
         let cyan = AnsiColor::Cyan.on_default();
         let text = format!("{error:#}");
-        let _ = writeln!(stderr, "{red}error:{red:#} {}", text.trim_end());
+        let mut message = format!("{red}error:{red:#} {}\n", text.trim_end());
         if let Some(hint) = &failure.hint {
-            let _ = writeln!(stderr, "{cyan}hint:{cyan:#} {hint}");
+            message += &format!("{cyan}hint:{cyan:#} {hint}\n");
         }
+
+        // The stream would write each piece between two colors separately.
+        let mut styled = anstream::AutoStream::new(Vec::new(), anstream::AutoStream::choice(&io::stderr()));
+        styled.write_all(message.as_bytes()).expect("a vector accepts all bytes");
+        print_diagnostic(styled.into_inner());
     }
 
     /// Writes a JSON document as JSON or NDJSON, depending on the output format.
@@ -220,6 +222,12 @@ fn shown(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
     let mut out = Vec::new();
     write(&mut out).unwrap();
     String::from_utf8(out).unwrap()
+}
+
+/// Writes to standard error in one call, so that the output of other programs cannot interrupt a line.
+fn print_diagnostic(text: impl AsRef<[u8]>) {
+    // A closed standard error does not fail the command.
+    let _ = io::stderr().write_all(text.as_ref());
 }
 
 #[cfg(test)]
