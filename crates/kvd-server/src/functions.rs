@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_script::{Digest, Failure, Halt, Host, Interpreter, Registration, library_name};
-use kvd_store::{Context, Function, Library, LibraryChange, LibraryError, LibraryPolicy, Store, change_libraries};
+use kvd_store::{
+    Function, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store, change_libraries,
+};
 
 use crate::script_log::ScriptLog;
 use crate::state::ServerState;
@@ -18,25 +20,25 @@ const MEMORY_BYTES_MAX: usize = 16 << 20;
 pub(crate) async fn load(
     server: &ServerState,
     store: &Store,
-    cx: &Context<'_>,
+    origin: LibraryOrigin<'_>,
     sources: Vec<Vec<u8>>,
     policy: LibraryPolicy,
 ) -> Result<Vec<String>, LibraryError> {
-    load_from(server, store, cx, Box::new(|| Ok(sources)), policy).await
+    load_from(server, store, origin, Box::new(|| Ok(sources)), policy).await
 }
 
 /// Works like [`load`], but has `read` produce the sources on a blocking thread, once the client is authorized.
 pub(crate) async fn load_from(
     server: &ServerState,
     store: &Store,
-    cx: &Context<'_>,
+    origin: LibraryOrigin<'_>,
     read: Box<dyn FnOnce() -> Result<Vec<Vec<u8>>, String> + Send>,
     policy: LibraryPolicy,
 ) -> Result<Vec<String>, LibraryError> {
     let time_max = server.config.script.time_max;
     let prepare = move || Ok(LibraryChange::Add(compile_all(read()?, time_max)?, policy));
 
-    let change = change_libraries(store, cx, Box::new(prepare)).await?;
+    let change = change_libraries(store, origin, Box::new(prepare)).await?;
     let LibraryChange::Add(libraries, _) = &*change else { unreachable!("the change adds libraries") };
     Ok(libraries.iter().map(|library| library.name.clone()).collect())
 }

@@ -75,7 +75,7 @@ pub use self::libraries::Libraries;
 pub use self::libraries::catalog::{Catalog, Function, Library, LibraryChange, LibraryPolicy};
 pub use self::libraries::stored::{read_libraries, replicated_libraries, write_libraries};
 pub use self::library_admin::{
-    LibraryError, change_libraries, confirm_libraries, list_libraries, must_confirm_function,
+    LibraryError, LibraryOrigin, change_libraries, confirm_libraries, list_libraries, must_confirm_function,
 };
 pub use self::local::export::Chunk;
 pub use self::local::optimistic::Optimistic;

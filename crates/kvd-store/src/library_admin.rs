@@ -12,14 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
-use kvd_types::ReadOnly;
+use kvd_types::{Error, ReadOnly};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep_until, timeout};
 
 use crate::access::Access;
 use crate::auth::authorize::Principal;
 use crate::blocking;
-use crate::context::Context;
 use crate::error::StoreError;
 use crate::libraries::Libraries;
 use crate::libraries::catalog::{Catalog, LibraryChange};
@@ -45,6 +44,16 @@ impl From<StoreError> for LibraryError {
     fn from(error: StoreError) -> LibraryError {
         LibraryError::Store(error)
     }
+}
+
+/// The origin of a change.
+#[derive(Clone, Copy)]
+pub struct LibraryOrigin<'a> {
+    pub principal: &'a Principal,
+    /// The name under which the request may write to a read-only store.
+    pub writer: Option<&'a str>,
+    /// The term in which another member has forwarded the request.
+    pub forwarded_term: Option<u64>,
 }
 
 fn libraries_of(store: &Store) -> &Arc<Libraries> {
@@ -81,14 +90,14 @@ pub async fn confirm_libraries(store: &Store) -> Result<(), StoreError> {
 /// Authorizes a change, has `prepare` produce it on a blocking thread, and applies it atomically and durably.
 pub fn change_libraries<'a>(
     store: &'a Store,
-    cx: &'a Context<'_>,
+    origin: LibraryOrigin<'a>,
     prepare: Box<dyn FnOnce() -> Result<LibraryChange, String> + Send>,
 ) -> LocalBoxFuture<'a, Result<Arc<LibraryChange>, LibraryError>> {
     Box::pin(async move {
-        cx.principal.authorize(&Access::Libraries).map_err(StoreError::from)?;
+        origin.principal.authorize(&Access::Libraries).map_err(StoreError::from)?;
         let lock = Arc::clone(&libraries_of(store).changing).lock_owned().await;
-        let mode = store.read_only(cx.principal).await?;
-        if !ReadOnly::admits(mode.as_ref(), cx.writer) {
+        let mode = store.read_only(origin.principal).await?;
+        if !ReadOnly::admits(mode.as_ref(), origin.writer) {
             return Err(StoreError::from(ReadOnly::refusal(mode.as_ref())).into());
         }
 
@@ -98,7 +107,7 @@ pub fn change_libraries<'a>(
         match store.group() {
             None => change_locally(store, &change, lock).await?,
             Some(group) => {
-                replicate(store, &group.member, &change).await?;
+                replicate(store, &group.member, &change, origin.forwarded_term).await?;
                 drop(lock);
                 wait_for_nodes(store).await;
             }
@@ -124,14 +133,26 @@ async fn change_locally(
 }
 
 /// Proposes a change until it has taken effect, or has become invalid or unnecessary.
-async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) -> Result<(), LibraryError> {
+async fn replicate(
+    store: &Store,
+    member: &Member,
+    change: &Arc<LibraryChange>,
+    forwarded_term: Option<u64>,
+) -> Result<(), LibraryError> {
     // All attempts have the same ID, so it does not matter which of them succeeds.
     let id = fastrand::u64(..);
     let deadline = Instant::now() + LEADER_TIMEOUT;
     confirm_libraries(store).await?;
     let (mut catalog, mut history) = libraries_of(store).with_history();
+    let mut failure = StoreError::NoLeader;
 
     loop {
+        // In a later term, the sender may have given up, and `history` may contain the change that its client has made since.
+        let has_term_ended = forwarded_term.is_some_and(|term| member.cluster().term() > term);
+        if has_term_ended || Instant::now() >= deadline {
+            return Err(failure.into());
+        }
+
         let change = Arc::clone(change);
         let encoding = blocking::run(move |_| Ok(catalog.apply(&change)?.as_ref().map(replicated_text)));
         let Some(text) = encoding.await?.map_err(LibraryError::Refused)? else { return Ok(()) };
@@ -140,15 +161,20 @@ async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) 
             return Err(StoreError::MembersUnchanged(why.to_owned()).into());
         }
 
+        // A later refusal does not resolve an unknown outcome.
+        let proposed = member.change_tokens(history.propose(id, &text)).await;
+        if let Err(error) = proposed
+            && !matches!(failure, StoreError::Engine(Error::OutcomeUnknown))
+        {
+            failure = error;
+        }
+
         // Only the history shows the outcome: a committed proposal can lose its comparison, and a failed one can commit.
-        let _ = member.change_tokens(history.propose(id, &text)).await;
         confirm_libraries(store).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)?;
         let base = history;
         (catalog, history) = libraries_of(store).with_history();
-        match history.includes(id, &base) {
-            Some(true) => return Ok(()),
-            Some(false) if Instant::now() < deadline => {}
-            _ => return Err(StoreError::OUTCOME_UNKNOWN.into()),
+        if history.includes(id, &base).ok_or(StoreError::OUTCOME_UNKNOWN)? {
+            return Ok(());
         }
     }
 }

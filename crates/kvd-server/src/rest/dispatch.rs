@@ -212,7 +212,8 @@ async fn answer(
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
         let body = (incoming, &**connection.timer);
         if let Some(operation) = FunctionsRequest::of(head) {
-            return Ok(boxed(|| functions::serve(service, operation, &request, body, principal)).await?.map(buffered));
+            let serve = || functions::serve(service, operation, &request, body, principal, client.info.term);
+            return Ok(boxed(serve).await?.map(buffered));
         }
         let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
         return Ok(Box::pin(response).await?.map(buffered));

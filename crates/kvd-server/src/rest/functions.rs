@@ -8,7 +8,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::Request;
 use kvd_rest::response::Response;
-use kvd_store::{Access, Catalog, Context, LibraryError, LibraryPolicy, Principal, list_libraries};
+use kvd_store::{Access, Catalog, LibraryError, LibraryOrigin, LibraryPolicy, Principal, list_libraries};
 use kvd_types::Limit;
 
 use super::body::RequestBody;
@@ -26,6 +26,7 @@ pub(super) async fn serve(
     request: &Request<'_>,
     (body, timer): (&mut RequestBody, &ConnectionTimer),
     mut principal: Rc<Principal>,
+    forwarded_term: Option<u64>,
 ) -> Result<Response, Problem> {
     let server = &*service.server;
     principal.authorize(if operation == FunctionsRequest::List { &Access::Transaction } else { &Access::Libraries })?;
@@ -52,8 +53,8 @@ pub(super) async fn serve(
     charge.reserve(BYTES_FACTOR * text.len() + LIBRARY_OVERHEAD_BYTES * commas).await?;
     let sources = Vec::from_iter(parse(&text)?.sources);
 
-    let context = Context { writer: request.writer, ..Context::new(&principal, &server.config.limits) };
-    match load(server, store, &context, sources, policy).await {
+    let origin = LibraryOrigin { principal: &principal, writer: request.writer, forwarded_term };
+    match load(server, store, origin, sources, policy).await {
         Ok(_) => Ok(request.response_builder.done()),
         Err(LibraryError::Refused(why)) => Err(refused(why)),
         Err(LibraryError::Store(error)) => Err(error.into()),

@@ -1,6 +1,6 @@
 //! Tests that a write that its sender has given up does not undo a later one.
 
-use kvd_testkit::Server;
+use kvd_testkit::{Server, resp_request};
 use rustix::process::Signal;
 
 use super::{member_ids, start_cluster, start_partitions};
@@ -53,6 +53,40 @@ fn a_stalled_node_does_not_run_abandoned_writes_when_it_leads_its_partition_agai
     overwrite_abandoned_writes(&nodes[leader], &nodes[(leader + 1) % 3]);
     eventually(|| count_elections() > earlier_elections);
     check_values(&nodes[leader]);
+}
+
+#[test]
+fn a_deposed_leader_does_not_pass_on_an_abandoned_library() {
+    let nodes = start_cluster(&["--set", "script.time_max=10m"]);
+    let first_id = member_ids(&nodes)[0];
+    let load = |name: &str, start: &str, result: &str| {
+        let source =
+            format!("#!lua name={name}\n{start} redis.register_function('{name}', function() return '{result}' end)");
+        resp_request(&["FUNCTION", "LOAD", "REPLACE", &source])
+    };
+    let is_loaded = |server: &Server, name: &str, result: &str| {
+        let mut redis = open(server);
+        redis.send(&load(name, "", result));
+        redis.try_read().is_some_and(|reply| reply.to_string() == format!("\"{name}\""))
+    };
+
+    // The leader stalls while it compiles the old library.
+    let slow_start =
+        "redis.log(redis.LOG_WARNING, 'compiling') for _ = 1, 1e8 do end redis.log(redis.LOG_WARNING, 'compiled')";
+    let mut abandoning = open(&nodes[1]);
+    abandoning.send(&load("replaced", slow_start, "old"));
+    eventually(|| nodes[0].log().contains("compiling"));
+    nodes[0].signal(Signal::STOP);
+    abandoning.try_read();
+
+    eventually(|| is_loaded(&nodes[1], "replaced", "new"));
+    nodes[0].signal(Signal::CONT);
+    eventually(|| nodes[0].log().contains("compiled"));
+
+    // A member changes its libraries in order, so this change follows the abandoned one.
+    eventually(|| client(&nodes[1]).lead(first_id).is_ok());
+    eventually(|| is_loaded(&nodes[0], "later", ""));
+    expect(&mut open(&nodes[0]), "FCALL replaced 0", &["\"new\""]);
 }
 
 #[test]

@@ -8,7 +8,8 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_store::{
-    Catalog, Library, LibraryChange, LibraryError, LibraryPolicy, Store, change_libraries, claims, list_libraries,
+    Catalog, Context, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store, change_libraries,
+    claims, list_libraries,
 };
 
 use crate::functions;
@@ -47,7 +48,9 @@ pub(super) async fn change(session: &mut Session<'_>, command: Function<'_>) -> 
 
 /// Applies a change, and returns the names of the libraries that it has loaded.
 async fn apply(session: &Session<'_>, store: &Store, command: Function<'_>) -> Result<Vec<String>, LibraryError> {
-    let cx = session.context();
+    let Context { principal, writer, .. } = session.context();
+    let forwarded_term = session.origin.and_then(|origin| origin.info.term);
+    let origin = LibraryOrigin { principal, writer, forwarded_term };
     let policy_of = |policy| match policy {
         Policy::Append => LibraryPolicy::Append,
         Policy::Replace => LibraryPolicy::Replace,
@@ -58,18 +61,18 @@ async fn apply(session: &Session<'_>, store: &Store, command: Function<'_>) -> R
 
     match command {
         Function::Load { source, policy } => {
-            functions::load(session.server, store, &cx, vec![copy(source)], policy_of(policy)).await
+            functions::load(session.server, store, origin, vec![copy(source)], policy_of(policy)).await
         }
         Function::Restore { payload, policy } => {
             let payload = copy(payload);
             let read = move || read_payload(&payload);
-            functions::load_from(session.server, store, &cx, Box::new(read), policy_of(policy)).await
+            functions::load_from(session.server, store, origin, Box::new(read), policy_of(policy)).await
         }
         Function::Delete(name) => {
             let change = LibraryChange::Delete(copy(name));
-            change_libraries(store, &cx, Box::new(|| Ok(change))).await.map(|_| Vec::new())
+            change_libraries(store, origin, Box::new(|| Ok(change))).await.map(|_| Vec::new())
         }
-        Function::Flush => functions::load(session.server, store, &cx, Vec::new(), LibraryPolicy::Flush).await,
+        Function::Flush => functions::load(session.server, store, origin, Vec::new(), LibraryPolicy::Flush).await,
         Function::List { .. } | Function::Dump | Function::Stats => unreachable!("`describe` executes these"),
     }
 }
