@@ -132,7 +132,7 @@ async fn change_locally(
     changing.await?
 }
 
-/// Proposes a change until it has taken effect, or has become invalid or unnecessary.
+/// Proposes a change until it has taken effect, or has become invalid.
 async fn replicate(
     store: &Store,
     member: &Member,
@@ -154,9 +154,17 @@ async fn replicate(
         }
 
         let change = Arc::clone(change);
-        let encoding = blocking::run(move |_| Ok(catalog.apply(&change)?.as_ref().map(replicated_text)));
-        let Some(text) = encoding.await?.map_err(LibraryError::Refused)? else { return Ok(()) };
+        let encoding = blocking::run(move |_| {
+            let next = catalog.apply(&change)?;
+            Ok((replicated_text(next.as_ref().unwrap_or(&catalog)), next.is_some()))
+        });
+        let (text, is_different) = encoding.await?.map_err(LibraryError::Refused)?;
+
+        // A change without an effect is replicated too, so that no delayed proposal can win its comparison afterwards.
         if !member.cluster().supports_libraries() {
+            if !is_different {
+                return Ok(());
+            }
             let why = "libraries cannot be loaded until all members support them: upgrade the members, and try again";
             return Err(StoreError::MembersUnchanged(why.to_owned()).into());
         }
