@@ -174,6 +174,22 @@ fn a_cache_above_its_limit_starts_and_evicts() {
 }
 
 #[test]
+fn an_idle_cache_with_history_returns_to_its_limit_after_a_restart() {
+    const LIMIT_BYTES: u64 = 4 << 20;
+    let mut server = Server::start_with(&[&CACHE[..], &["--history", "3"]].concat());
+    let mut client = connect(&server);
+    let value = "v".repeat(2_000);
+    for number in 0..4_000 {
+        assert_eq!(client.command(&["SET", &format!("key:{}", number / 2), &value]), RespReply::Simple("OK".into()));
+    }
+    assert!(server.stop().success());
+
+    server.restart();
+    let used_bytes = || crate::rest::support::client(&server).stats().unwrap().memory.used;
+    crate::resp::deployments::eventually(|| used_bytes() <= LIMIT_BYTES);
+}
+
+#[test]
 fn a_member_keeps_the_limit_of_its_cluster_across_a_restart() {
     for (flags, saves) in [(&CACHE[..], false), (&CACHE, true), (&VOLATILE, true), (&CACHE[..2], true)] {
         for mut nodes in [Nodes::unpartitioned_with(1, flags), Nodes::start_with(2, 1, flags)] {

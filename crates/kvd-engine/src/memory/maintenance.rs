@@ -38,7 +38,7 @@ fn has_excess_garbage(store: &EngineState, worker: &mut Worker) -> bool {
 /// pool need the memory. Returns whether it freed any.
 fn shed(store: &EngineState, worker: &mut Worker) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
-    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    let excess = excess_bytes(&memory);
     let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts_any_key();
     if is_needed
         && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
@@ -46,6 +46,20 @@ fn shed(store: &EngineState, worker: &mut Worker) -> bool {
         return true;
     }
     excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))
+}
+
+/// Drops some history of deleted keys if the store is above its limit, and returns whether it dropped any. A restart restores
+/// that history, even where an eviction had dropped it.
+fn forget_excess_history(store: &EngineState, worker: &mut Worker) -> bool {
+    if store.history.deleted() == 0 {
+        return false;
+    }
+    excess_bytes(&Memory::of(store, &mut worker.reader)) > 0 && version_gc::forget_some(store, worker)
+}
+
+/// Returns how far a store is above its limit, without the memory that is about to be freed.
+fn excess_bytes(memory: &Memory) -> u64 {
+    (memory.used - memory.retired - memory.queue).saturating_sub(memory.max)
 }
 
 /// Evicts keys if old versions keep the store above its limit, which background eviction disregards. This does not wait for
@@ -56,7 +70,7 @@ fn evict_for_old_versions(store: &EngineState, worker: &mut Worker) {
     }
 
     let memory = Memory::of(store, &mut worker.reader);
-    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    let excess = excess_bytes(&memory);
     if excess > 0 && !revoke_reader(store, &memory) {
         // An evicted key also frees its history. Client writes report any error.
         let _ = evict::at_least(store, worker, excess / 2);
@@ -66,12 +80,12 @@ fn evict_for_old_versions(store: &EngineState, worker: &mut Worker) {
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &EngineState, worker: &mut Worker) -> bool {
     let shed_request = store.pool.as_ref().map_or(0, PoolAccount::newest_shed_request);
-    let may_shed = is_replicated(store) || store.pool.is_some();
+    let free_excess = if is_replicated(store) || store.pool.is_some() { shed } else { forget_excess_history };
 
     store.recent_strings.trim(&store.changes);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);
-    let more_to_free = clean_up(store, worker) || may_shed && shed(store, worker);
+    let more_to_free = clean_up(store, worker) || free_excess(store, worker);
 
     if !more_to_free && !more_to_evict && is_pool_overdrawn(store) {
         evict_for_old_versions(store, worker);
