@@ -212,7 +212,7 @@ impl Contents {
 
     /// Returns the total length of the packed names and values. A score counts as 8 bytes.
     #[inline]
-    pub(crate) fn packed_bytes(&self) -> usize {
+    pub fn packed_bytes(&self) -> usize {
         self.stored_size().map_or_else(|| self.format().pair_bytes(self.block_bytes().len()), usize::from)
     }
 

@@ -40,6 +40,18 @@ struct Header {
     counted_bytes: u16,
 }
 
+impl Header {
+    /// Returns a header that shares the nodes of this one.
+    #[inline]
+    fn successor(&self) -> Header {
+        let mut trees = self.trees.clone();
+        if let Some(trees) = &mut trees {
+            trees.added_bytes = 0;
+        }
+        Header { account: self.account.as_ref().map(Shard::of_this_thread), trees, counted_bytes: 0 }
+    }
+}
+
 impl Drop for Header {
     fn drop(&mut self) {
         let Some(account) = &self.account else { return };
@@ -78,7 +90,7 @@ impl Deref for Allocation {
 
     #[inline]
     fn deref(&self) -> &Contents {
-        // SAFETY: `Allocation::new` has written the address of the trees. They leave the header only when `next_header` moves
+        // SAFETY: `new` or `successor` has written the address of the trees. They leave the header only when `next_header` moves
         // them to the allocation that replaces this one.
         unsafe { Contents::from_bytes(self.0.bytes(), self.0.header().trees.as_deref()) }
     }
@@ -93,6 +105,24 @@ impl Allocation {
             buffer.change_bytes(|bytes| write_address(bytes, address));
         }
         buffer.change_header(|placeholder| *placeholder = header);
+        Allocation(buffer)
+    }
+
+    /// Returns a copy of contents without trees, which joins `account`.
+    #[inline]
+    fn first(contents: &Contents, account: &MemoryAccount) -> Allocation {
+        assert!(!contents.has_trees(), "expected contents without trees");
+        Allocation(Buffer::new(first_header(account), contents.bytes()))
+    }
+
+    /// Returns a private copy that shares the nodes of this version.
+    #[inline]
+    fn successor(&self) -> Allocation {
+        let mut buffer = Buffer::new(self.0.header().successor(), self.0.bytes());
+        if let Some(trees) = buffer.header().trees.as_deref() {
+            let address = ptr::from_ref(trees).addr();
+            buffer.change_bytes(|bytes| write_address(bytes, address));
+        }
         Allocation(buffer)
     }
 
@@ -192,7 +222,7 @@ impl Version<'static> {
         if base.0.header().account.is_some() {
             return Version::Allocated(base);
         }
-        Version::Allocated(Allocation(Buffer::new(first_header(account), base.bytes())))
+        Version::Allocated(Allocation::first(&base, account))
     }
 }
 
@@ -201,7 +231,7 @@ impl Version<'_> {
     #[inline]
     pub(crate) fn finish(self) -> Allocation {
         let mut allocation = match self {
-            Version::Borrowed(contents, account) => Allocation(Buffer::new(first_header(account), contents.bytes())),
+            Version::Borrowed(contents, account) => Allocation::first(contents, account),
             Version::Allocated(allocation) => allocation,
         };
         allocation.count();
@@ -213,14 +243,7 @@ impl Version<'_> {
     fn next_header(&mut self) -> Header {
         match self {
             Version::Borrowed(_, account) => first_header(account),
-            Version::Allocated(Allocation(buffer)) if buffer.is_shared() => {
-                let old = buffer.header();
-                let mut trees = old.trees.clone();
-                if let Some(trees) = &mut trees {
-                    trees.added_bytes = 0;
-                }
-                Header { account: old.account.as_ref().map(Shard::of_this_thread), trees, counted_bytes: 0 }
-            }
+            Version::Allocated(Allocation(buffer)) if buffer.is_shared() => buffer.header().successor(),
             Version::Allocated(Allocation(buffer)) => buffer.change_header(mem::take),
         }
     }
@@ -234,8 +257,10 @@ impl Version<'_> {
     /// Returns the allocation, once no other version shares it.
     #[inline]
     fn make_private(&mut self) -> &mut Allocation {
-        if !matches!(self, Version::Allocated(allocation) if !allocation.0.is_shared()) {
-            self.move_to(Buffer::new(Header::default(), self.bytes()));
+        match self {
+            Version::Borrowed(contents, account) => *self = Version::Allocated(Allocation::first(contents, account)),
+            Version::Allocated(allocation) if allocation.0.is_shared() => *allocation = allocation.successor(),
+            Version::Allocated(_) => {}
         }
 
         let Version::Allocated(allocation) = self else { unreachable!("the version has just been allocated") };

@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_tree::allocated_bytes;
+use kvd_types::collections::Contents;
 use kvd_types::{
     CONTENT_TYPE_BYTES_MAX, Collection, CollectionRef, ContentType, Effect, Entry, Expiry, Key, Kind, Limits, Modify,
     Now, Operation, OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
@@ -123,7 +124,7 @@ impl<'c> Mutation<'c> {
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
             Mutation::Patch(Patch { collection, expiry, .. }) => {
-                Change::Put(OwnedRecord::of_collection(key, collection, None, *expiry, time_ms))
+                Change::Put(OwnedRecord::of_collection(key, collection, *expiry, time_ms))
             }
             Mutation::Put { value, content_type, expiry } => {
                 Change::Put(OwnedRecord::new(key, value, content_type.as_deref(), *expiry, time_ms))
@@ -212,6 +213,7 @@ impl<'c> Mutation<'c> {
 
 impl<'c> Patch<'c> {
     /// Creates a patch that adds data. `base` is the version that the edits change, unless they build `collection` from nothing.
+    #[inline]
     pub(crate) fn new(
         base: Option<Version<'_>>,
         collection: Collection,
@@ -219,7 +221,7 @@ impl<'c> Patch<'c> {
         expiry: Option<Expiry>,
     ) -> Self {
         let base_bytes = base.map_or(0, |Version { record, .. }| {
-            record.collection().map_or(record.value_len(), |collection| collection.node_bytes())
+            record.collection().map_or_else(|| record.value_len(), CollectionRef::node_bytes)
         });
         Patch { collection, base: base.map(|version| version.revision), base_bytes, edits, expiry, adds_data: true }
     }
@@ -412,20 +414,25 @@ impl DatabaseDelta {
         self.key_bytes += sign * key_bytes;
         self.value_bytes += sign * value_bytes;
         self.record_bytes += sign * (bytes as i64 - key_bytes - value_bytes);
-        if let Some(collection) = record.collection() {
-            self.count_collection(collection, sign);
+        match record.collection() {
+            Some(CollectionRef::Allocated(collection)) => self.count_collection(collection, sign),
+            Some(inline) => self.count_inline(inline.contents(), sign),
+            None => {}
         }
     }
 
-    /// This function is not inlined, so that it adds no instructions to the write of a string.
+    /// This function and the next are not inlined, so that they add no instructions to the write of a string.
     #[inline(never)]
-    fn count_collection(&mut self, collection: CollectionRef<'_>, sign: i64) {
-        let contents = collection.contents();
-        self.collections += sign * i64::from(contents.kind() != Kind::PagedString);
-        self.member_bytes += sign * contents.member_bytes() as i64;
-        match collection {
-            CollectionRef::Allocated(collection) => self.node_bytes += sign * collection.node_bytes() as i64,
-            CollectionRef::Inline(_) => self.inline_bytes += sign * size_of_val(contents) as i64,
-        }
+    fn count_collection(&mut self, collection: &Collection, sign: i64) {
+        self.collections += sign * i64::from(collection.kind() != Kind::PagedString);
+        self.member_bytes += sign * collection.member_bytes() as i64;
+        self.node_bytes += sign * collection.node_bytes() as i64;
+    }
+
+    #[inline(never)]
+    fn count_inline(&mut self, contents: &Contents, sign: i64) {
+        self.collections += sign;
+        self.member_bytes += sign * contents.packed_bytes() as i64;
+        self.inline_bytes += sign * size_of_val(contents) as i64;
     }
 }

@@ -150,18 +150,18 @@ impl<'g> Record<'g> {
         Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
-    /// Returns the layout of a record with any flags. Collections, expiring keys and medium values take a shortcut.
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
-        self.parts_inline(flags)
+        self.with_parts(flags, |parts| parts)
     }
 
-    /// Like `parts_by_flags`, for the functions that a write calls many times.
+    /// Passes the layout of a record with any flags to `read`. Collections, expiring keys and medium values take a shortcut, on
+    /// which the layout stays in registers.
     #[inline(always)]
-    fn parts_inline(self, flags: u64) -> Parts {
-        if flags & (TYPED | TIMED | LONG_KEY) != 0 || flags & (SHARED | INLINE_COLLECTION) == SHARED | INLINE_COLLECTION
-        {
-            return self.parts_long(flags);
+    fn with_parts<R>(self, flags: u64, read: impl FnOnce(Parts) -> R) -> R {
+        let has_wide_value_len = flags & (SHARED | INLINE_COLLECTION) == SHARED | INLINE_COLLECTION;
+        if flags & (TYPED | TIMED | LONG_KEY) != 0 || has_wide_value_len {
+            return self.with_long_parts(read);
         }
 
         let optional_bytes = if flags & EXPIRES == 0 { 0 } else { TIME_BYTES };
@@ -172,7 +172,13 @@ impl<'g> Record<'g> {
         if flags & SHARED != 0 {
             parts.value = parts.value.next_multiple_of(align_of::<Bytes>());
         }
-        parts
+        read(parts)
+    }
+
+    /// This function is not inlined, so that the shortcut needs no stack frame.
+    #[inline(never)]
+    fn with_long_parts<R>(self, read: impl FnOnce(Parts) -> R) -> R {
+        read(self.parts_long(self.flags()))
     }
 
     #[inline(never)]
@@ -223,17 +229,22 @@ impl<'g> Record<'g> {
     #[inline(never)]
     fn sizes_by_flags(self) -> (u64, u64, u64) {
         let flags = self.flags();
-        let parts = self.parts_inline(flags);
-        let record_bytes = if flags & SHARED == 0 {
-            allocated_bytes(parts.value + parts.value_len)
-        } else if flags & COLLECTION_MASK == SHARED {
-            allocated_bytes(parts.value + size_of::<CollectionTail>())
-        } else {
-            let counter_bytes = if (1..SHARED_BYTES).contains(&parts.value_len) { COUNTER_BYTES } else { 0 };
-            allocated_bytes(parts.value + size_of::<Bytes>()) + allocated_bytes(parts.value_len) + counter_bytes
-        };
-        let value_len = if has_inline_collection(flags) { 0 } else { parts.value_len };
-        (parts.key_len as u64, value_len as u64, record_bytes as u64)
+        self.with_parts(
+            flags,
+            #[inline(always)]
+            move |parts| {
+                let record_bytes = if flags & SHARED == 0 {
+                    allocated_bytes(parts.value + parts.value_len)
+                } else if flags & COLLECTION_MASK == SHARED {
+                    allocated_bytes(parts.value + size_of::<CollectionTail>())
+                } else {
+                    let counter_bytes = if (1..SHARED_BYTES).contains(&parts.value_len) { COUNTER_BYTES } else { 0 };
+                    allocated_bytes(parts.value + size_of::<Bytes>()) + allocated_bytes(parts.value_len) + counter_bytes
+                };
+                let value_len = if has_inline_collection(flags) { 0 } else { parts.value_len };
+                (parts.key_len as u64, value_len as u64, record_bytes as u64)
+            },
+        )
     }
 
     pub(crate) fn has_expiry(self) -> bool {
@@ -242,8 +253,17 @@ impl<'g> Record<'g> {
 
     #[inline]
     pub(crate) fn key(self) -> &'g [u8] {
-        let parts = self.parts();
+        let flags = self.flags();
+        if flags & FLAGS != 0 {
+            return self.key_by_flags(flags);
+        }
+        let parts = self.parts_short(0);
         self.bytes_at(parts.key, parts.key_len)
+    }
+
+    #[inline(never)]
+    fn key_by_flags(self, flags: u64) -> &'g [u8] {
+        self.with_parts(flags, move |parts| self.bytes_at(parts.key, parts.key_len))
     }
 
     #[inline]
@@ -306,17 +326,16 @@ impl<'g> Record<'g> {
             return None;
         }
 
-        let parts = self.parts_inline(flags);
         // SAFETY: `OwnedRecord::of_collection` wrote an aligned tail at this offset. It lives as long as the record.
-        Some(unsafe { self.0.add(parts.value).cast().as_ref() })
+        Some(self.with_parts(flags, move |parts| unsafe { self.0.add(parts.value).cast().as_ref() }))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn collection(self) -> Option<CollectionRef<'g>> {
         let flags = self.flags();
         if has_inline_collection(flags) {
-            let parts = self.parts_inline(flags);
-            return Some(CollectionRef::inline(self.bytes_at(parts.value, parts.value_len)));
+            let bytes = self.with_parts(flags, move |parts| self.bytes_at(parts.value, parts.value_len));
+            return Some(CollectionRef::inline(bytes));
         }
         self.collection_tail().map(|tail| tail.collection().into())
     }

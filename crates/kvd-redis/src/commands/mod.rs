@@ -154,6 +154,9 @@ pub fn unknown(request: &Request<'_>) -> RespError {
 /// An upper bound on the length of a command name, including its subcommand.
 const NAME_BYTES_MAX: usize = 24;
 
+/// A name that is padded with zeros. Its fixed size lets the CPU convert and hash many bytes at once.
+type PaddedName = [u8; 32];
+
 /// The number of slots in the command hash table. It is large enough that most names do not collide.
 const SLOTS: usize = 1_024;
 
@@ -163,7 +166,7 @@ static INDEX: [u16; SLOTS] = {
     let mut index = [0; SLOTS];
     let mut at = 0;
     while at < COMMANDS.len() {
-        let mut slot = first_slot(COMMANDS[at].name.as_bytes());
+        let mut slot = first_slot(&padded(COMMANDS[at].name.as_bytes()));
         while index[slot] != 0 {
             slot = (slot + 1) % SLOTS;
         }
@@ -174,42 +177,43 @@ static INDEX: [u16; SLOTS] = {
     index
 };
 
-/// Returns the hash table slot for `name`, ignoring case.
-const fn first_slot(name: &[u8]) -> usize {
-    let mut hash = name.len();
-    let mut at = 0;
-    while at < name.len() {
-        // Setting bit 0x20 converts an ASCII letter to lower case.
-        hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
-        at += 1;
-    }
-    (hash ^ hash >> 8) % SLOTS
+#[inline]
+const fn padded(name: &[u8]) -> PaddedName {
+    let mut padded = [0; size_of::<PaddedName>()];
+    padded.split_at_mut(name.len()).0.copy_from_slice(name);
+    padded
+}
+
+/// Returns the hash table slot for a name in lower case. Its first 16 bytes tell nearly all names apart.
+#[inline]
+const fn first_slot(name: &PaddedName) -> usize {
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let start = u128::from_le_bytes(*name.first_chunk().expect("a padded name has 32 bytes"));
+    let folded = start as u64 ^ ((start >> u64::BITS) as u64).rotate_left(3);
+    (folded.wrapping_mul(MULTIPLIER) >> (u64::BITS - SLOTS.ilog2())) as usize
 }
 
 /// Looks up a command, or its subcommand `sub`, ignoring case.
 pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
-    let Some(sub) = sub else {
-        return if name.contains(&b'|') { None } else { indexed(name) };
-    };
-
-    let mut full_name = [0; NAME_BYTES_MAX];
-    let mut len = 0;
-    for part in [name, b"|", sub] {
-        full_name.get_mut(len..len + part.len())?.copy_from_slice(part);
-        len += part.len();
-    }
-    indexed(&full_name[..len])
-}
-
-fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
 
-    let mut slot = first_slot(name);
+    let mut full_name = padded(name);
+    let mut len = name.len();
+    if let Some(sub) = sub {
+        full_name[len] = b'|';
+        full_name.get_mut(len + 1..len + 1 + sub.len())?.copy_from_slice(sub);
+        len += 1 + sub.len();
+    } else if full_name.iter().fold(false, |has_separator, byte| has_separator | (*byte == b'|')) {
+        return None;
+    }
+    full_name.make_ascii_lowercase();
+
+    let mut slot = first_slot(&full_name);
     loop {
         let spec = &COMMANDS[usize::from(INDEX[slot]).checked_sub(1)?];
-        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+        if spec.name.as_bytes() == &full_name[..len] {
             return Some(spec);
         }
         slot = (slot + 1) % SLOTS;

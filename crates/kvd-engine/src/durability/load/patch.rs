@@ -92,7 +92,7 @@ pub(super) fn replay(
         (Effect::Patch { kind, edits, expires_at_ms, .. }, _) => {
             let expiry = expires_at_ms.map(Expiry::Wall);
             apply::patched(store, before.map(|version| version.record.value_ref()), *kind, edits)
-                .map(|collection| OwnedRecord::of_collection(key.as_bytes(), &collection, None, expiry, time_ms))
+                .map(|collection| OwnedRecord::of_collection(key.as_bytes(), &collection, expiry, time_ms))
         }
         (Effect::Delta { edits, expires_at_ms, .. }, Some(before)) => {
             StringDelta::replayed(before, edits, *expires_at_ms).map(|delta| delta.record(key.as_bytes(), time_ms))

@@ -92,7 +92,7 @@ impl LoadingKey {
     fn close(&mut self, store: &EngineState) -> Option<(Revision, Collection)> {
         let (stamp, draft, expiry) = self.open.take()?;
         let (collection, _) = draft.finish();
-        let record = OwnedRecord::of_collection(self.key.as_bytes(), &collection, None, expiry, time_of(store, stamp));
+        let record = OwnedRecord::of_collection(self.key.as_bytes(), &collection, expiry, time_of(store, stamp));
         self.push(store, stamp.revision, Change::Put(record));
         Some((stamp.revision, collection))
     }

@@ -72,15 +72,16 @@ impl OwnedRecord {
     pub(crate) fn of_collection(
         key: &[u8],
         collection: &Collection,
-        content_type: Option<&ContentType>,
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
     ) -> OwnedRecord {
-        let tail = match collection.inline_bytes() {
-            Some(bytes) if is_smaller_inline(key, bytes, collection) => Tail::Inline(bytes),
-            _ => Tail::Collection(collection.clone()),
-        };
-        OwnedRecord::with_tail(key, tail, content_type, expiry, written_at_ms)
+        // Each call is compiled for its own kind of tail.
+        match collection.inline_bytes() {
+            Some(bytes) if is_smaller_inline(key, bytes, collection) => {
+                OwnedRecord::with_tail(key, Tail::Inline(bytes), None, expiry, written_at_ms)
+            }
+            _ => OwnedRecord::with_tail(key, Tail::Collection(collection.clone()), None, expiry, written_at_ms),
+        }
     }
 
     #[inline(always)]
