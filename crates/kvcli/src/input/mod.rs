@@ -59,6 +59,8 @@ pub(crate) struct Files {
     stdin: Stdin,
     /// Notes for standard error about how the files were interpreted.
     pub(crate) notes: Vec<String>,
+    /// Warnings about input that has probably been misread, for [`Output::doubt`](crate::render::Output::doubt).
+    pub(crate) doubts: Vec<String>,
 }
 
 /// Whether standard input is still available to the command.

@@ -99,7 +99,7 @@ use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
-use crate::render::{self, Output, View};
+use crate::render::{self, Consequence, Output, View};
 
 /// Opens the connection on demand, so that a command can validate its input first.
 pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
@@ -131,6 +131,8 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Set(arguments) => {
             let sets = input::pairs(arguments, files)?;
             output.notes(files)?;
+            let consequence = if arguments.dry_run { Consequence::Harmless } else { Consequence::ChangesData };
+            output.doubt(files.doubts.drain(..), consequence)?;
             match arguments {
                 _ if arguments.dry_run => write::dry_run(output, sets)?,
                 _ if arguments.get => write::set_and_get(&connect()?, output, sets)?,

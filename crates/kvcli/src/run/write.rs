@@ -1,7 +1,7 @@
 //! The `set` and `delete` commands.
 
 use std::collections::HashSet;
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -237,12 +237,8 @@ fn delete_confirmed(
 
 /// Asks the user to confirm a deletion. Fails if standard input is not a terminal.
 pub(super) fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
-    let stdin = io::stdin();
-    if !stdin.is_terminal() {
+    if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));
     }
-    output.prompt(format_args!("delete {what}? [y/N] "))?;
-    let mut answer = String::new();
-    stdin.lock().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    Ok(output.ask(format_args!("delete {what}"))?)
 }
