@@ -139,7 +139,9 @@ fn a_command_and_its_caller_can_both_read_the_terminal() {
         ("kvcli lock job -- timeout --foreground 100 ./ask | cat", 1),
         ("kvcli lock job -- kvcli lock inner -- ./ask | cat", 1),
         ("sh -c 'kvcli lock job -- ./ask; ./ask'", 2),
-        (r#"sh -c 'kvcli lock job -- sh -c "trap : TTIN; . ./ask"; true'"#, 1),
+        // Like `top`, this command fails unless it has the terminal from the start.
+        (r#"kvcli lock job -- sh -c "trap : TTIN; . ./ask""#, 1),
+        (r#"sh -c 'set -m; kvcli lock job -- sh -c "trap : TTIN; . ./ask"; true'"#, 1),
         ("sh -c 'kvcli lock job -- ./await \"touch up; rm done\" & ./await \"rm up\"; ./ask; touch done; wait'", 1),
         ("kvcli lock job -- sh -c './ask >&2; echo; ./await \"rm done\"' | sh -c 'read _; ./ask; touch done'", 2),
     ] {
@@ -192,12 +194,119 @@ fn a_suspended_command_never_runs_again_after_its_lock_has_expired() {
     let mut terminal = type_into_bash(&user, &format!("kvcli lock job --ttl 3s -- {command}"));
     terminal.wait_for("working");
     terminal.type_in(CTRL_Z);
-    assert_eq!(user.ok("kvcli lock job -- ./state 2> /dev/null"), "T\n");
+    assert_eq!(user.ok("kvcli lock job -- ./state 2> /dev/null"), "Z\n");
 
     enter(&mut terminal, "fg");
     terminal.wait_for("while kvcli was suspended");
     assert_eq!(last_status(&mut terminal), 5);
     assert_eq!(user.ok("test ! -e ran && ./state"), "Z\n");
+}
+
+#[test]
+fn sigstop_pauses_a_command_on_a_terminal_and_keeps_its_lock() {
+    for command in ["./linger", "timeout 100 ./linger", "./linger | cat"] {
+        let (_server, user) = start();
+        let mut terminal = type_into_bash(&user, &format!("kvcli lock job --ttl 3s -- {command}"));
+        user.ok("./await 'test -s pid'; kill -STOP $(cat pid)");
+        user.run("kvcli lock job --wait 3500ms -- true", 5);
+        user.ok("kill -CONT $(cat pid); touch done");
+
+        assert_eq!(last_status(&mut terminal), 0, "{command}");
+        assert_eq!(user.ok("cat log"), "finished\n", "{command}");
+    }
+}
+
+#[test]
+fn a_command_that_is_continued_without_kvcli_ends_before_its_lock() {
+    let group = "$(cut -d ' ' -f 5 /proc/$(cat pid)/stat)";
+    let mut stops = vec![
+        "kill -TSTP $(cat pid)".to_owned(),
+        format!("kill -TSTP -{group}"),
+        format!("kill -STOP -{group}"),
+        "kill -TSTP $(cat parent)".to_owned(),
+        "kill -STOP $(cat parent)".to_owned(),
+    ];
+    if kvd_platform::IS_LINUX {
+        stops.push(format!("kill -STOP $(cat parent); kill -STOP -{group}"));
+    }
+
+    for stop in stops {
+        let (_server, user) = start();
+        let mut terminal = type_into_bash(&user, "kvcli lock job --ttl 3s -- ./work");
+        terminal.wait_for("working");
+        user.ok(&stop);
+        terminal.wait_for("Stopped");
+
+        user.ok("kill -CONT $(cat pid)");
+        assert_eq!(user.ok("kvcli lock job -- ./state 2> /dev/null"), "Z\n", "{stop}");
+        enter(&mut terminal, "fg");
+        assert_eq!(last_status(&mut terminal), 5, "{stop}");
+    }
+}
+
+#[test]
+fn a_command_that_stops_itself_like_an_editor_returns_to_the_shell() {
+    let (_server, user) = start();
+    for stop in ["kill -STOP 0", "kill -TSTP 0", "kill -TSTP $$"] {
+        let mut terminal = type_into_bash(&user, &format!("kvcli lock job --ttl 5m -- sh -c '{stop}; ./ask'"));
+        terminal.wait_for("Stopped");
+        enter(&mut terminal, "fg");
+        answer(&mut terminal);
+        assert_eq!(last_status(&mut terminal), 0, "{stop}");
+    }
+}
+
+#[test]
+fn ctrl_z_suspends_nested_locks_and_the_shorter_one_ends_the_command() {
+    if !kvd_platform::IS_LINUX {
+        return;
+    }
+
+    let (_server, user) = start();
+    let mut terminal = type_into_bash(&user, "kvcli lock outer --ttl 5m -- kvcli lock job --ttl 3s -- ./ask-and-work");
+    answer(&mut terminal);
+    terminal.wait_for("working");
+    terminal.type_in(CTRL_Z);
+    terminal.wait_for("Stopped");
+    assert_eq!(user.ok("kvcli lock job -- ./state 2> /dev/null"), "Z\n");
+
+    enter(&mut terminal, "fg");
+    assert_eq!(last_status(&mut terminal), 5);
+}
+
+#[test]
+fn a_program_that_starts_kvcli_keeps_the_terminal() {
+    for runner in RUNNERS {
+        let (_server, user) = start();
+        // Like Python's `subprocess`, this passes the terminal on as standard input.
+        let program =
+            format!(r#"{runner} ./linger < /dev/tty & ./await "test -s pid"; ./ask; touch done; kill $!; wait"#);
+        let mut terminal = type_into_bash(&user, &format!("sh -c '{program}'"));
+        answer(&mut terminal);
+        assert_eq!(last_status(&mut terminal), 0, "{runner}");
+    }
+}
+
+#[test]
+fn kvcli_reports_a_command_that_it_may_not_signal() {
+    // Only root can start a process of another user. Without the capability CAP_KILL, it may not signal that process.
+    let lock = "setpriv --bounding-set -kill kvcli lock job --ttl 3s --";
+    let (_server, user) = start();
+    if !kvd_platform::IS_LINUX || user.ok("id -u") != "0\n" {
+        return;
+    }
+
+    let step = "setpriv --reuid 65534 sh -c 'echo $$; exec sleep 100' > pid 2>&1";
+    user.ok(&format!("cat > step <<'END'\nexec {step}\nEND"));
+    for (command, event, status, message) in [
+        ("sh step", "kvcli delete job", 5, "and could not stop the command"),
+        ("sh -c 'sh step; true'", "kvcli delete job", 5, "and could not stop the command"),
+        ("sh -c 'echo $$ > parent; sh step; true'", "kill -KILL $(cat parent)", 137, "cannot stop the processes"),
+    ] {
+        let text = user.run(&format!("{lock} {command} & ./await 'test -s pid'; {event}; wait $!"), status);
+        user.ok("kill $(cat pid) && rm pid");
+        assert!(text.contains(message) && text.contains("stop the remaining processes yourself"), "{command}: {text}");
+    }
 }
 
 #[test]

@@ -33,9 +33,9 @@ use portable::SubmissionQueue;
 pub use posix::{CpuTime, cpu_time, is_signal_ignored, physical_memory_bytes, sync_directory};
 pub use processor::prefetch;
 pub use system::{
-    DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, adopt_orphans, allow_huge_pages,
-    are_huge_pages_allowed, barrier_on_all_threads, descendants, end_with_parent, is_exiting, kernel_path,
-    limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole, register_barrier, resident_memory,
+    DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, WakeTimer, adopt_orphans,
+    allow_huge_pages, are_huge_pages_allowed, barrier_on_all_threads, descendants, end_with_parent, is_exiting,
+    kernel_path, limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole, register_barrier, resident_memory,
     set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot, unanswered,
 };
 pub use transfer::{TRANSFERS_MAX, Transfer};

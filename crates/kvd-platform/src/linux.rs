@@ -148,6 +148,42 @@ pub fn end_with_parent(command: &mut Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?)) };
 }
 
+/// A timer that sends SIGCONT to this process, which continues it even after SIGSTOP.
+pub struct WakeTimer(libc::timer_t);
+
+impl WakeTimer {
+    pub fn new() -> io::Result<WakeTimer> {
+        // SAFETY: all zeros is a valid `sigevent`.
+        let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
+        event.sigev_notify = libc::SIGEV_SIGNAL;
+        event.sigev_signo = libc::SIGCONT;
+
+        let mut id = std::ptr::null_mut();
+        // SAFETY: both pointers are valid during the call.
+        let result = unsafe { libc::timer_create(libc::CLOCK_BOOTTIME, &raw mut event, &raw mut id) };
+        if result == 0 { Ok(WakeTimer(id)) } else { Err(io::Error::last_os_error()) }
+    }
+
+    /// Replaces the time at which the timer fires, which is a value of [`time_since_boot`].
+    pub fn set(&self, since_boot: Duration) -> io::Result<()> {
+        // SAFETY: all zeros is a valid `itimerspec`.
+        let mut time: libc::itimerspec = unsafe { std::mem::zeroed() };
+        time.it_value.tv_sec = since_boot.as_secs() as _;
+        time.it_value.tv_nsec = since_boot.subsec_nanos() as _;
+
+        // SAFETY: the timer exists, `time` is valid during the call, and the pointer for the previous time may be null.
+        let result = unsafe { libc::timer_settime(self.0, libc::TIMER_ABSTIME, &raw const time, std::ptr::null_mut()) };
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
+}
+
+impl Drop for WakeTimer {
+    fn drop(&mut self) {
+        // SAFETY: the timer exists, and is not used again.
+        unsafe { libc::timer_delete(self.0) };
+    }
+}
+
 /// Returns the children of this process, their children, and so on.
 pub fn descendants() -> Vec<Pid> {
     // A process can end at any time, so entries that cannot be read are skipped.

@@ -118,6 +118,19 @@ pub fn adopt_orphans() -> io::Result<()> {
 /// Does nothing, because POSIX does not signal the end of a parent.
 pub fn end_with_parent(_command: &mut std::process::Command) {}
 
+/// Never fires, because some systems lack the POSIX timers that can send SIGCONT.
+pub struct WakeTimer(());
+
+impl WakeTimer {
+    pub fn new() -> io::Result<WakeTimer> {
+        Ok(WakeTimer(()))
+    }
+
+    pub fn set(&self, _since_boot: Duration) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Returns no processes, because POSIX cannot list them.
 pub fn descendants() -> Vec<Pid> {
     Vec::new()

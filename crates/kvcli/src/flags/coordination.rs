@@ -30,7 +30,8 @@ fn lock_ttl(text: &str) -> Result<Duration, &'static str> {
 /// COMMAND runs in its own process group, and can use the terminal. kvcli passes SIGTERM, SIGINT, SIGQUIT and a hang-up
 /// of the terminal on to that group, and keeps the lock until all its processes have ended. SIGUSR1, SIGUSR2 and any
 /// other SIGHUP reach only COMMAND. If COMMAND fails after Ctrl-C, kvcli dies of SIGINT, so that a calling script stops.
-/// Ctrl-Z suspends both COMMAND and the renewals. If the lock runs out meanwhile, COMMAND is killed instead of continued.
+/// Ctrl-Z suspends both COMMAND and the renewals. Unless kvcli is continued in time, COMMAND is killed before the lock
+/// can expire. SIGSTOP to COMMAND alone pauses it, and kvcli keeps the lock.
 ///
 /// If COMMAND crashes, its processes get SIGTERM and then SIGKILL. If kvcli gets SIGKILL or SIGSTOP, they are killed
 /// before the lock can expire. On Linux, kvcli also tracks processes that leave the group, as `timeout` does, but can

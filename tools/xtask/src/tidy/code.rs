@@ -32,7 +32,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/memory/reclaim.rs", "frees memory that readers can no longer reach"),
     ("crates/kvd-files/src/name_service.rs", "configures the name lookups of a static glibc"),
     ("crates/kvd-platform/src/aio.rs", "calls io_submit, which has no safe wrapper"),
-    ("crates/kvd-platform/src/linux.rs", "reads TCP_INFO, which has no safe wrapper"),
+    ("crates/kvd-platform/src/linux.rs", "makes the system calls that have no safe wrapper"),
     ("crates/kvd-platform/src/posix.rs", "calls POSIX functions that have no safe wrapper"),
     ("crates/kvd-platform/src/processor.rs", "issues prefetch instructions"),
     ("crates/kvd-script/src/stack.rs", "passes values on Lua's stack, because mlua's handles are slow"),

@@ -1,7 +1,7 @@
 //! The guard is a second kvcli process, which leads the job's process group.
 //!
 //! It reports the signals that the terminal sends to that group, whatever the command does with them. It also kills the job if
-//! kvcli gets SIGKILL or SIGSTOP, which kvcli cannot pass on. The command could not lead the group, because a leader cannot call
+//! kvcli dies, or is stopped until the deadline of its lock. The command could not lead the group, because a leader cannot call
 //! `setsid`.
 //!
 //! The guard's standard input is a socket. kvcli sends each `Request` as a line of JSON, and the guard sends each signal's number
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use kvd_platform::time_since_boot;
+use kvd_platform::{WakeTimer, time_since_boot};
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, getpid};
@@ -122,6 +122,13 @@ impl Guard {
         None
     }
 
+    /// Continues the guard after a SIGSTOP to its group.
+    pub(super) fn resume(&self) {
+        if !self.has_ended {
+            signal_process(self.pid, Signal::SIGCONT);
+        }
+    }
+
     /// Ends the guard, and leaves the rest of the group alone.
     pub(super) fn dismiss(&mut self) {
         if !self.has_ended {
@@ -159,11 +166,11 @@ fn run() -> io::Result<()> {
     }
     blocked.thread_set_mask()?;
 
+    let mut guarded = Guarded { groups: BTreeSet::new(), deadline: Duration::MAX, wake_timer: WakeTimer::new()? };
     let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.set_read_timeout(Some(POLL_PERIOD))?;
     socket.write_all(&[ACKNOWLEDGEMENT])?;
 
-    let mut guarded = Guarded { groups: BTreeSet::new(), deadline: Duration::MAX };
     if guarded.serve(&socket, &pending).is_err() {
         let kill_at = guarded.deadline.min(time_since_boot() + ORPHAN_GRACE);
         while let Some(remaining) = kill_at.checked_sub(time_since_boot()) {
@@ -183,6 +190,8 @@ struct Guarded {
     /// The job's groups, except for the guard's own.
     groups: BTreeSet<Pid>,
     deadline: Duration,
+    /// Fires at the deadline, because the guard may be stopped while kvcli cannot continue it.
+    wake_timer: WakeTimer,
 }
 
 impl Guarded {
@@ -210,7 +219,10 @@ impl Guarded {
             self.forget_ended_groups();
             match request {
                 Some(Request::Group(id)) => self.groups.extend([Pid::from_raw(id)]),
-                Some(Request::Deadline(deadline)) => self.deadline = deadline,
+                Some(Request::Deadline(deadline)) => {
+                    self.deadline = deadline;
+                    self.wake_timer.set(deadline)?;
+                }
                 Some(Request::Flush) => socket.write_all(&[ACKNOWLEDGEMENT])?,
                 None if time_since_boot() >= self.deadline => return Ok(()),
                 None => {}

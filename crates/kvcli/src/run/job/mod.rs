@@ -3,6 +3,19 @@
 //! A signal reaches either kvcli's group or the job's, and kvcli passes it on to the other group, so nobody gets it twice.
 //! `signals` records those of kvcli, and `guard` those of the job. `terminal` moves the foreground between the two groups.
 //!
+//! **Invariant: no process of a job runs after the deadline of its lock.** Anyone can continue a stopped process, so the guard
+//! kills the job at the deadline even if the job is stopped. Only kvcli moves the deadline, after it has renewed the lock.
+//!
+//! | Cause | kvcli | Guard | Command | Lock |
+//! |---|---|---|---|---|
+//! | None | Runs | Runs | Runs | Renewed |
+//! | SIGSTOP to the command | Runs | Runs | Stopped | Renewed |
+//! | Ctrl-Z, or use of the terminal in the background | Stopped | Runs | Stopped, unless someone continues it | Expires |
+//! | SIGSTOP or SIGKILL to kvcli | Stopped or dead | Runs | Runs | Expires |
+//! | SIGSTOP to kvcli and the guard | Stopped | On Linux, wakes at the deadline | Any | Expires |
+//!
+//! kvcli's own states are these:
+//!
 //! | State | Event | Action | Next state |
 //! |---|---|---|---|
 //! | Any | kvcli gets SIGTERM, SIGHUP, SIGINT or SIGQUIT | Signal the job | |
@@ -11,7 +24,7 @@
 //! | Running | One group needs the terminal, and the other has it | Move the foreground | |
 //! | Running | The job gets Ctrl-Z, or needs the terminal in the background | Signal kvcli's group | Suspending |
 //! | Running | The same happens to kvcli's group | | Suspending |
-//! | Suspending | The delay has passed | Send SIGSTOP to all processes, and last to kvcli | Suspended |
+//! | Suspending | The delay has passed | Send SIGSTOP to the job, and then to kvcli | Suspended |
 //! | Suspending, Suspended | kvcli is continued | Restore the foreground, and continue the job | Running |
 //! | Running | The command ends | After a signal, wait for the other processes too | Ended |
 //! | Running, Suspending | The lock is lost, or its command crashes | Send SIGTERM, and later SIGKILL | Ended |
@@ -73,6 +86,8 @@ pub(super) struct Job<'a> {
     suspended_foreground: Option<Pid>,
     /// The last signal that has asked kvcli to end.
     pub(super) interrupted_by: Option<Signal>,
+    /// Whether kvcli has given up waiting for processes that SIGKILL did not end.
+    pub(super) has_survivors: bool,
     /// The command's standard input, if it is a pipe.
     pub(super) stdin: Option<ChildStdin>,
 }
@@ -87,7 +102,7 @@ impl<'a> Job<'a> {
         }
 
         let terminal = Terminal::open();
-        if terminal.is_interactive() {
+        if terminal.is_exclusive() {
             terminal.move_foreground(&[getpgrp()], processes.group());
         }
 
@@ -100,6 +115,7 @@ impl<'a> Job<'a> {
             crashed_at: None,
             suspended_foreground: None,
             interrupted_by: None,
+            has_survivors: false,
             stdin: None,
         };
         job.stdin = job.processes.spawn(command).inspect_err(|_| job.finish())?;
@@ -113,6 +129,10 @@ impl<'a> Job<'a> {
 
     pub(super) fn is_suspended(&self) -> bool {
         self.state == State::Suspended
+    }
+
+    pub(super) fn can_signal_all(&self) -> bool {
+        self.processes.can_signal_all()
     }
 
     /// Returns whether kvcli's group has the terminal, as it does after a job that Ctrl-C could reach.
@@ -129,18 +149,20 @@ impl<'a> Job<'a> {
             self.resume();
         }
 
-        match self.processes.reap() {
-            Some(signal @ (Signal::SIGTTIN | Signal::SIGTTOU)) => self.on_job_signal(signal),
-            // An editor reads Ctrl-Z as a character, and stops itself.
-            Some(_) => self.on_job_signal(Signal::SIGTSTP),
-            None => {}
+        for (pid, signal) in self.processes.reap() {
+            if signal != Signal::SIGSTOP {
+                self.on_job_signal(signal);
+            } else if self.terminal.foreground_among(&[pid]).is_some() {
+                // The leader of the foreground group has stopped. An editor reads Ctrl-Z as a character, and stops its group.
+                self.begin_suspension(Signal::SIGTSTP);
+            }
         }
         while let Some(signal) = self.processes.guard.take_signal() {
             self.on_job_signal(signal);
         }
 
         if self.lock.is_some() {
-            self.processes.report_groups();
+            self.processes.report_groups_if_due();
         }
         if matches!(self.state, State::Suspending { at } if Instant::now() >= at) {
             self.suspend();
@@ -175,7 +197,8 @@ impl<'a> Job<'a> {
             self.take_terminal();
             self.processes.signal_all(Signal::SIGKILL);
         }
-        now < kill_at + KILL_TIMEOUT
+        self.has_survivors = now >= kill_at + KILL_TIMEOUT;
+        !self.has_survivors
     }
 
     fn on_own_signal(&mut self, signal: Signal) {
@@ -212,7 +235,10 @@ impl<'a> Job<'a> {
                 self.processes.signal_moved_command(signal);
                 self.signals.send_to_peers(signal);
             }
-            Signal::SIGTSTP if has_terminal => self.begin_suspension(signal),
+            // A nested kvcli passes Ctrl-Z on while its own job still has the terminal.
+            Signal::SIGTSTP if self.terminal.foreground_among(&self.processes.all_groups()).is_some() => {
+                self.begin_suspension(signal);
+            }
             Signal::SIGTTIN | Signal::SIGTTOU if self.state == State::Running => {
                 if has_terminal || self.terminal.move_foreground(&[getpgrp()], group).is_some() {
                     signal_group(group, Signal::SIGCONT);
@@ -237,8 +263,8 @@ impl<'a> Job<'a> {
         self.suspended_foreground = self.take_terminal();
         self.state = State::Suspended;
 
-        if !self.processes.can_signal_all() {
-            // A part of the job may still run, so kvcli must keep renewing its lock.
+        if !self.processes.can_signal_all() || self.processes.guard.has_ended {
+            // The guard could not kill the whole job at the deadline, so kvcli must keep renewing its lock.
             signal_group(OWN_GROUP, Signal::SIGCONT);
         } else if self.signals.should_stop() {
             signal_process(getpid(), Signal::SIGSTOP);

@@ -81,13 +81,15 @@ impl Processes {
         groups
     }
 
-    /// Sends the job's new groups to the guard, if a scan is due.
-    pub(super) fn report_groups(&mut self) {
-        let started_at = Instant::now();
-        if started_at < self.next_scan_at {
-            return;
+    pub(super) fn report_groups_if_due(&mut self) {
+        if Instant::now() >= self.next_scan_at {
+            self.report_groups();
         }
+    }
 
+    /// Sends the job's new groups to the guard.
+    fn report_groups(&mut self) {
+        let started_at = Instant::now();
         let groups: BTreeSet<_> = self.descendant_groups().filter(|group| *group != self.group()).collect();
         for group in groups.difference(&self.reported) {
             self.guard.add_group(*group);
@@ -123,27 +125,30 @@ impl Processes {
 
         // POSIX can only test whether a group is empty, so the guard has to leave it.
         self.guard.dismiss();
-        self.main_groups().into_iter().any(|group| killpg(group, None).is_ok())
+        self.main_groups().into_iter().any(|group| killpg(group, None) != Err(Errno::ESRCH))
     }
 
-    /// Collects the statuses of all children. If the command has stopped, returns the signal that has stopped it.
-    pub(super) fn reap(&mut self) -> Option<Signal> {
-        let mut stopped_by = None;
+    /// Collects the statuses of all children. Returns the stops of the command and the guard, and continues the guard.
+    pub(super) fn reap(&mut self) -> Vec<(Pid, Signal)> {
+        let mut stops = Vec::new();
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             let pid = Pid::from_raw(pid.as_raw_pid());
             let is_command = Some(pid) == self.command;
-            match status.stopping_signal() {
-                Some(signal) if is_command => stopped_by = Signal::try_from(signal).ok(),
+            match status.stopping_signal().and_then(|signal| Signal::try_from(signal).ok()) {
+                Some(signal) if is_command => stops.push((pid, signal)),
                 None if is_command => {
                     self.status = Some(ExitStatus::from_raw(status.as_raw()));
                     self.guard.flush();
                 }
-                Some(_) if pid == self.guard.pid => signal_process(pid, Signal::SIGCONT),
+                Some(signal) if pid == self.guard.pid => {
+                    self.guard.resume();
+                    stops.push((pid, signal));
+                }
                 None if pid == self.guard.pid => self.guard.has_ended = true,
                 _ => {}
             }
         }
-        stopped_by
+        stops
     }
 
     /// Passes on a signal that asks the job to end. While the command runs, it is responsible for the groups that it has started.
@@ -182,8 +187,8 @@ impl Processes {
         }
     }
 
-    /// Sends SIGSTOP to all groups, including those that appear meanwhile.
-    pub(super) fn stop_all(&self) {
+    /// Sends SIGSTOP to all groups, including those that appear meanwhile. The guard keeps running, and learns of them all.
+    pub(super) fn stop_all(&mut self) {
         let mut stopped = Vec::new();
         loop {
             let groups = self.all_groups();
@@ -191,10 +196,13 @@ impl Processes {
                 signal_group(*group, Signal::SIGSTOP);
             }
             if groups.iter().all(|group| stopped.contains(group)) {
-                return;
+                break;
             }
             stopped = groups;
         }
+
+        self.guard.resume();
+        self.report_groups();
     }
 
     pub(super) fn signal_all(&self, signal: Signal) {

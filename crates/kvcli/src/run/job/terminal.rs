@@ -1,14 +1,14 @@
 //! Moves the foreground of the controlling terminal between process groups.
 //!
-//! Only the foreground group can read the terminal. An interactive job gets the foreground from the start, because programs such
-//! as `top` fail without it. In a pipeline or in the background of a script, other programs may need the terminal, so the job
-//! gets the foreground only when it tries to use the terminal.
+//! Only the foreground group can read the terminal. A job that is typed at a shell's prompt gets the foreground from the start,
+//! because programs such as `top` fail without it. In a pipeline or a script, other programs in kvcli's group may need the
+//! terminal, so the job gets the foreground only when it tries to use the terminal.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, stdin, stdout};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
+use nix::unistd::{Pid, getpgrp, getpid, tcgetpgrp, tcsetpgrp};
 
 /// The controlling terminal, if kvcli has one.
 pub(super) struct Terminal(Option<File>);
@@ -18,9 +18,9 @@ impl Terminal {
         Terminal(File::open("/dev/tty").ok())
     }
 
-    /// Returns whether kvcli's input and output are the terminal. A script redirects the input of its background commands.
-    pub(super) fn is_interactive(&self) -> bool {
-        self.0.is_some() && stdin().is_terminal() && stdout().is_terminal()
+    /// Returns whether kvcli has the terminal to itself: it leads its process group, and is not part of a pipeline.
+    pub(super) fn is_exclusive(&self) -> bool {
+        getpgrp() == getpid() && stdin().is_terminal() && stdout().is_terminal()
     }
 
     /// Returns whether kvcli has lost the terminal that it had.

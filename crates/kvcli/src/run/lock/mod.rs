@@ -23,6 +23,9 @@ use crate::render::Output;
 /// A request is abandoned for another member after a fifth of the lock's time to live, but not sooner than this.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
+const SURVIVORS_HINT: &str = "stop the remaining processes yourself, because they run without the lock; \
+    if they belong to another user, run kvcli as that user next time";
+
 /// How kvcli ends after the command.
 enum Ending {
     Status(i32),
@@ -70,7 +73,7 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<En
 
     let limits = LockLimits { deadline: lease.deadline(), grace: lease.grace() };
     let started = match Job::start(command, &mut signals, Some(limits)) {
-        Ok(job) => Ok(supervise(lease, job).await),
+        Ok(job) => Ok(supervise(lease, job, output).await),
         Err(error) => Err(error),
     };
     let released = lease.release().await;
@@ -97,16 +100,27 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<En
 }
 
 /// Waits for the command's status, or stops the command if the lock is lost.
-async fn supervise(lease: &Lease, mut job: Job<'_>) -> Result<Ending, Failure> {
+async fn supervise(lease: &Lease, mut job: Job<'_>, output: &mut Output) -> Result<Ending, Failure> {
     let cause = tokio::select! {
         biased;
-        ending = wait(lease, &mut job) => return Ok(ending),
+        ending = wait(lease, &mut job) => {
+            if job.has_survivors {
+                output.warn(format_args!("cannot stop the processes of the crashed command; {SURVIVORS_HINT}"))?;
+            }
+            return Ok(ending);
+        }
         cause = pin!(lease.keep()) => cause,
     };
     let cause = if job.is_suspended() { "it was not renewed while kvcli was suspended" } else { &cause };
 
+    let could_signal_all = job.can_signal_all();
     job.terminate(lease.grace()).await;
-    Err(lost(lease, "and stopped the command", cause))
+
+    if job.has_survivors {
+        return Err(lost(lease, "and could not stop the command", cause).hint(SURVIVORS_HINT));
+    }
+    let circumstance = if could_signal_all { "and stopped the command" } else { "before the command ended" };
+    Err(lost(lease, circumstance, cause))
 }
 
 async fn wait(lease: &Lease, job: &mut Job<'_>) -> Ending {
