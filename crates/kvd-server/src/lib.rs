@@ -26,6 +26,7 @@ mod boxed;
 mod contention;
 mod functions;
 mod lifecycle;
+mod live_settings;
 mod memory_settings;
 mod net;
 mod network_wait;

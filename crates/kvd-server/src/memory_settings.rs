@@ -48,21 +48,17 @@ impl MemorySettings {
         self.uncapped_inbound_bytes_max.min(self.current().inbound_bytes_max())
     }
 
-    /// Applies a reloaded configuration. If `memory.max` has changed, it replaces the CONFIG SET override, except in a
-    /// cluster.
+    /// Applies a reloaded configuration. A setting that has changed replaces its CONFIG SET override, except in a cluster.
     pub(crate) fn reload(&mut self, config: &Config, is_member: bool) {
-        if self.max.is_some() && self.configured.max != config.memory.max {
-            if is_member {
-                warn!(
-                    "memory.max has no effect, because CONFIG SET overrides it. To remove the override, send \
-                     `CONFIG SET maxmemory {DEFAULT}`"
-                );
-            } else {
-                self.max = None;
-            }
+        if self.configured.max != config.memory.max {
+            remove_override(&mut self.max, "memory.max", "maxmemory", is_member);
+        }
+        if self.configured.policy != config.memory.policy {
+            remove_override(&mut self.policy, "memory.policy", "maxmemory-policy", is_member);
         }
 
         self.configured.max = config.memory.max;
+        self.configured.policy = config.memory.policy;
         self.uncapped_inbound_bytes_max = config.uncapped_inbound_bytes_max;
     }
 
@@ -74,6 +70,18 @@ impl MemorySettings {
         for reason in [max, policy].into_iter().flatten().filter_map(Result::err) {
             error!("this version cannot apply a memory setting of the cluster: {reason}");
         }
+    }
+}
+
+/// Removes the override of the setting `name`. A member only warns, because the override belongs to the whole cluster.
+fn remove_override<T>(value: &mut Option<T>, name: &str, parameter: &str, is_member: bool) {
+    if !is_member {
+        *value = None;
+    } else if value.is_some() {
+        warn!(
+            "{name} has no effect, because CONFIG SET overrides it. To remove the override, send \
+             `CONFIG SET {parameter} {DEFAULT}`"
+        );
     }
 }
 

@@ -23,12 +23,12 @@ use tokio::time::Instant;
 
 use crate::activity::{Activity, Recorder};
 use crate::contention::ContentionQueue;
+use crate::live_settings::LiveSettings;
 use crate::memory_settings::MemorySettings;
 use crate::net::holders::Holders;
 use crate::net::inquiries::Inquiries;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
-use crate::slow_log_settings;
 
 /// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
 pub(crate) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
@@ -45,6 +45,7 @@ pub(crate) struct ServerState {
     pub(crate) config: Config,
     /// The settings as `GET /v1/admin/settings` lists them. Reloads update them.
     pub(crate) listed_settings: Mutex<Vec<SettingEntry>>,
+    live_settings: Mutex<LiveSettings>,
     /// The REST listen addresses, which are always valid in a Host header.
     listen_hosts: Vec<String>,
     /// The RESP listeners, with the ports that they are bound to.
@@ -131,6 +132,7 @@ impl ServerState {
             expects_cluster: expects_cluster(config),
             config: config.clone(),
             listed_settings: Mutex::new(config.listed_settings.clone()),
+            live_settings: Mutex::new(LiveSettings::new(config)),
             auth: Auth::new(&hosts(&listen_hosts, tls.as_ref()), config)?,
             listen_hosts,
             contention: ContentionQueue::default(),
@@ -202,12 +204,13 @@ impl ServerState {
         self.tls.store(tls.map(Arc::new));
         locked(&self.listed_settings).clone_from(&config.listed_settings);
         self.change_memory(|settings| settings.reload(config, self.member().is_some()));
+        self.change_live_settings(|settings| settings.reload(config, self.member().is_some()));
         if let Some(backend) = self.backend.get() {
             backend.adopt(config);
         }
         if let Some(member) = self.member() {
-            // Update only `memory.max`, because the other cluster-wide settings need a restart to change.
-            let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
+            // Update only `[memory]`, because the other cluster-wide settings need a restart to change.
+            let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name.starts_with("memory."));
             member.cluster().set_shared_settings(reloaded);
         }
         Ok(())
@@ -215,11 +218,17 @@ impl ServerState {
 
     /// Applies the settings in `entries` that were overridden with CONFIG SET.
     pub(crate) fn override_settings(&self, entries: &Agreed) {
-        self.channels.agree(entries);
-        self.activity
-            .slow_log
-            .change_settings(|settings| slow_log_settings::adopt(settings, entries, self.config.slow_log));
+        self.change_live_settings(|settings| settings.adopt(entries));
         self.change_memory(|settings| settings.adopt(entries));
+    }
+
+    fn change_live_settings(&self, change: impl FnOnce(&mut LiveSettings)) {
+        // Hold the lock until the function returns, so that concurrent changes are applied in order.
+        let mut settings = locked(&self.live_settings);
+        change(&mut settings);
+
+        *locked(&self.channels.events) = settings.events();
+        self.activity.slow_log.change_settings(|slow_log| *slow_log = settings.slow_log());
     }
 
     pub(crate) fn memory_settings(&self) -> MutexGuard<'_, MemorySettings> {

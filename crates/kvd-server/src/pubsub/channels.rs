@@ -8,7 +8,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
-use kvd_cluster::Tokens as Agreed;
 use kvd_config::Config;
 use kvd_engine::Buffers;
 use kvd_redis::Naming;
@@ -18,10 +17,8 @@ use kvd_resp::error::RespError;
 use kvd_resp::events::{self, Events};
 use kvd_store::{Principal, locked};
 use kvd_types::Effect;
-use tracing::error;
 
 use super::mailbox::{Content, Mailbox, Mailboxes, PushSender};
-use crate::memory_settings::COMMENT;
 
 /// The name of `notify-keyspace-events` in a cluster's replicated settings.
 pub(crate) const NOTIFY_ENTRY: &str = "setting:resp.notify";
@@ -89,15 +86,6 @@ impl Channels {
 
     pub(crate) fn events(&self) -> Events {
         *locked(&self.events)
-    }
-
-    /// Applies `notify-keyspace-events` from the cluster's replicated settings, if it is set there.
-    pub(crate) fn agree(&self, agreed: &Agreed) {
-        let Some(Some(text)) = agreed.get(NOTIFY_ENTRY) else { return };
-        match text.trim_start_matches(COMMENT).parse() {
-            Ok(events) => *locked(&self.events) = events,
-            Err(reason) => error!("this version cannot apply the cluster's notify-keyspace-events setting: {reason}"),
-        }
     }
 
     pub(crate) fn sender(&self) -> PushSender<'_> {

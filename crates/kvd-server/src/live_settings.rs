@@ -1,0 +1,75 @@
+//! The settings of keyspace notifications and the slow log in a running server: the configured values, and the overrides
+//! from CONFIG SET.
+
+use kvd_cluster::Tokens as Agreed;
+use kvd_config::{Config, SlowLog};
+use kvd_resp::events::Events;
+use tracing::{error, warn};
+
+use crate::memory_settings::{COMMENT, DEFAULT};
+use crate::pubsub::channels::NOTIFY_ENTRY;
+use crate::slow_log_settings::{self, ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY};
+
+pub(crate) struct LiveSettings {
+    configured_events: Events,
+    configured_slow_log: SlowLog,
+    overrides: Agreed,
+}
+
+impl LiveSettings {
+    pub(crate) fn new(config: &Config) -> LiveSettings {
+        LiveSettings {
+            configured_events: config.notify,
+            configured_slow_log: config.slow_log,
+            overrides: Agreed::new(),
+        }
+    }
+
+    /// Returns the keyspace notifications that are in effect.
+    pub(crate) fn events(&self) -> Events {
+        let Some(Some(text)) = self.overrides.get(NOTIFY_ENTRY) else { return self.configured_events };
+        text.trim_start_matches(COMMENT).parse().unwrap_or_else(|reason| {
+            error!("this version cannot apply the cluster's notify-keyspace-events setting: {reason}");
+            self.configured_events
+        })
+    }
+
+    /// Returns the settings of the slow log that are in effect.
+    pub(crate) fn slow_log(&self) -> SlowLog {
+        let mut settings = self.configured_slow_log;
+        slow_log_settings::adopt(&mut settings, &self.overrides, self.configured_slow_log);
+        settings
+    }
+
+    /// Applies the overrides found in `entries`.
+    pub(crate) fn adopt(&mut self, entries: &Agreed) {
+        for entry in [NOTIFY_ENTRY, THRESHOLD_ENTRY, ENTRIES_MAX_ENTRY] {
+            let Some(Some(text)) = entries.get(entry) else { continue };
+            if text.trim_start_matches(COMMENT).eq_ignore_ascii_case(DEFAULT) {
+                self.overrides.remove(entry);
+            } else {
+                self.overrides.insert(entry.to_owned(), Some(text.clone()));
+            }
+        }
+    }
+
+    /// Applies a reloaded configuration. A setting that has changed replaces its override, except in a cluster.
+    pub(crate) fn reload(&mut self, config: &Config, is_member: bool) {
+        let changes = [
+            (NOTIFY_ENTRY, self.configured_events != config.notify),
+            (THRESHOLD_ENTRY, self.configured_slow_log.threshold != config.slow_log.threshold),
+            (ENTRIES_MAX_ENTRY, self.configured_slow_log.entries_max != config.slow_log.entries_max),
+        ];
+        for (entry, has_changed) in changes {
+            if has_changed && !is_member {
+                self.overrides.remove(entry);
+            } else if has_changed && self.overrides.contains_key(entry) {
+                let name = entry.trim_start_matches("setting:");
+                warn!("{name} has no effect, because CONFIG SET overrides it. Change it with `kvcli config set`");
+            }
+        }
+
+        self.configured_events = config.notify;
+        self.configured_slow_log = config.slow_log;
+    }
+}
