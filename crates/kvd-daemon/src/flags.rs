@@ -7,10 +7,10 @@ mod security;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
+use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, Loaded, LogFormat, LogLevel, RESP_DEFAULT};
 use toml::Value;
 
-use crate::daemon::{PreflightArgs, ServerSelector, StopArgs};
+use crate::daemon::{OwnSettings, PreflightArgs, ServerSelector, StopArgs};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use rewind::RewindArgs;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
@@ -34,6 +34,7 @@ Examples:
   kvd serve --listen 127.0.0.1:8000  run in the foreground and log to standard error
   kvd config check                   validate the configuration without starting
   kvd check DIR                      verify the data of a stopped server
+  kvd start --help                   show how to start a throwaway server for tests
 
 See `kvd COMMAND --help` for details, and `kvd config --help` for the configuration.
 Exit status: 0 success; 1 failure; 2 invalid usage or configuration; for `status` also 3 not running, 4 not ready.";
@@ -47,9 +48,12 @@ pub(crate) enum Command {
     #[command(after_help = "\
 Examples:
   kvd serve
-  kvd serve --listen 127.0.0.1:0 --log-format json   use a free port and print the startup line as JSON
   kvd serve --max-memory 4GiB --set memory.policy=evict   run as a cache that evicts rarely used keys
   kvd serve --set limits.value_bytes_max=1MiB
+
+A throwaway server for tests, which prints its free ports as JSON:
+  kvd serve --config /dev/null --in-memory --data-dir \"$(mktemp -d)\" \\
+    --listen 0 --resp 0 --log-format json
 
 Every setting is a key in kvd.toml: see `kvd config --help`.")]
     Serve {
@@ -71,6 +75,15 @@ Examples:
   kvd start --data-dir ./data --listen 127.0.0.1:8000
   kvd stop --data-dir ./data
 
+A throwaway server for tests, on free ports that the startup line shows:
+  dir=$(mktemp -d)
+  ready=$(kvd start --config /dev/null --in-memory --data-dir \"$dir\" \\
+    --listen 0 --resp 0)
+  export KVD_URL=$(echo \"$ready\" | grep -o 'http://[0-9.:]*')
+  export REDIS_URL=$(echo \"$ready\" | grep -o 'redis://[0-9.:]*')
+  # Run the tests here.
+  kvd stop --data-dir \"$dir\" && rm -r \"$dir\"
+
 Pass the same --config or --data-dir to `kvd stop` and `kvd status`.")]
     Start(ServeArgs),
     /// Stop the server and wait for it to exit
@@ -91,15 +104,17 @@ Examples:
     },
     /// Restart the server with its original flags
     ///
-    /// Reuses the original flags, environment and working directory, and reads the current configuration file. If the
-    /// configuration is invalid, the server keeps running and the exit status is 2. Unless you pass --force, it also
-    /// keeps running if the new server could not start: for example if the disk is full or has failed, a data file is
-    /// damaged, a new address is in use, or the data would not fit within memory.max. A killed server is started again. A
-    /// foreground server cannot be restarted with this command.
+    /// Reuses the original flags, environment and working directory, and reads the current configuration file. With
+    /// --config, the server reads that file from now on. If the configuration is invalid, or a missing or different file
+    /// would cost the server its data directory or its tokens, it keeps running and the exit status is 2. Unless you pass
+    /// --force, it also keeps running if the new server could not start: for example if the disk is full or has failed, a
+    /// data file is damaged, a new address is in use, or the data would not fit within memory.max. A killed server is
+    /// started again. A foreground server cannot be restarted with this command.
     #[command(after_help = "\
 Examples:
   kvd restart
-  kvd restart --data-dir ./data")]
+  kvd restart --data-dir ./data
+  kvd restart --data-dir ./data --config new.toml")]
     Restart {
         #[command(flatten)]
         which: SelectorArgs,
@@ -109,20 +124,24 @@ Examples:
     /// Reload the configuration of a running server
     ///
     /// Changes to cluster.extra_secret_file, cluster.nodes, cluster.secret_file, http.allowed_hosts,
-    /// http.allowed_origins, limits.inbound_bytes_max, log.level, memory.max, security.admin_token_file, security.tokens,
-    /// server.stop_timeout and `[tls]`, and to the files that they name, take effect immediately. Other changed
-    /// settings are listed as needing a restart. If the configuration is invalid, nothing changes and the exit status
-    /// is 2. SIGHUP also triggers a reload. A reload reopens the log file, which supports log rotation.
+    /// http.allowed_origins, limits.inbound_bytes_max, log.level, memory.max, memory.policy, resp.notify,
+    /// security.admin_token_file, security.tokens, server.stop_timeout, `[slow_log]` and `[tls]`, and to the files that
+    /// they name, take effect immediately. Other changed settings are listed as needing a restart. If the configuration
+    /// is invalid, nothing changes and the exit status is 2. SIGHUP also triggers a reload. A reload
+    /// reopens the log file, which supports log rotation.
     ///
-    /// Values set with the Redis command CONFIG SET stay in effect. The exception is maxmemory on a standalone server,
-    /// which a reload replaces if you have edited memory.max.
+    /// With --config, the server reads that file from now on. It keeps its other flags and its environment.
+    ///
+    /// A value from `kvcli config set` or CONFIG SET stays in effect, unless you have edited that setting and the server
+    /// is standalone.
     ///
     /// If you select no server, and none is running in the default data directory, this command reloads a server in ./data
     /// that reads the same configuration file.
     #[command(after_help = "\
 Examples:
   kvd reload
-  kvd reload --data-dir ./data")]
+  kvd reload --data-dir ./data
+  kvd reload --data-dir ./data --config new.toml")]
     Reload {
         /// Select the server by process ID, for use by service managers
         #[arg(long, value_name = "PID", conflicts_with_all = ["listen", "data_dir"])]
@@ -381,6 +400,10 @@ impl SelectorArgs {
     /// have received its token and TLS settings as flags.
     pub(crate) fn command_line(&self) -> CommandLine<'_> {
         CommandLine { skips_listen_checks: true, ..self.common.command_line() }
+    }
+
+    pub(crate) fn own_settings<'a>(&self, loaded: &'a Loaded) -> OwnSettings<'a> {
+        OwnSettings { loaded, is_file_named: self.common.config.is_some() }
     }
 
     /// Returns the server selection. Fails if a `--listen` address is invalid.

@@ -4,6 +4,7 @@ mod advice;
 mod cert;
 mod cluster;
 mod config_command;
+mod config_source;
 mod daemon;
 mod flags;
 mod inspect;
@@ -18,6 +19,7 @@ mod service_group;
 mod settings_advice;
 mod tokens;
 mod tuning;
+mod unused;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -28,9 +30,10 @@ use anyhow::{Context, anyhow};
 use clap::CommandFactory;
 
 use daemon::ServerSelector;
-use flags::{ClusterCommand, Command, ConfigCommand, Flags};
-use kvd_config::{CommandLine, Config, ConfigError, DataDir};
+use flags::{ClusterCommand, Command, ConfigCommand, Flags, SelectorArgs};
+use kvd_config::{CommandLine, Config, ConfigError, DataDir, Loaded};
 use kvd_files::{expand, write_manual};
+use unused::{Tool, unused_in_memory};
 
 /// The exit status for an invalid configuration. clap uses the same status for usage errors.
 const EXIT_CONFIG: u8 = 2;
@@ -52,63 +55,70 @@ pub fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve { args, daemon } => serve::serve(&args, daemon),
-        Command::Start(args) => daemon::start(&kvd_config::load(&args.command_line())?),
+        Command::Start(args) => daemon::start(&load_for_server(&args)?),
 
         Command::Stop { which, ending } => {
-            let selector = which.which()?;
-            daemon::stop(&load_to_find(&which.command_line(), &selector)?, &selector, &ending)
+            let (loaded, selector) = select(&which, load_to_find)?;
+            daemon::stop(&loaded.config, &selector, &ending)
         }
         Command::Restart { which, ending } => {
-            daemon::restart(&kvd_config::load(&which.command_line())?.config, &which.which()?, &ending)
+            let (loaded, selector) = select(&which, load_strictly)?;
+            daemon::restart(&which.own_settings(&loaded), &selector, &ending)
         }
         Command::Reload { pid, which } => {
-            daemon::reload(&kvd_config::load(&which.command_line())?, &which.which()?, pid)
+            let (loaded, selector) = select(&which, load_strictly)?;
+            daemon::reload(&which.own_settings(&loaded), &selector, pid)
         }
         Command::Status(which) => {
-            let selector = which.which()?;
-            daemon::status(&load_to_find(&which.command_line(), &selector)?, &selector)
+            let (loaded, selector) = select(&which, load_to_find)?;
+            daemon::status(&loaded.config, &selector)
         }
 
         Command::Config { command } => match command {
             ConfigCommand::Check { args, restart } => {
-                let loaded = kvd_config::load(&args.command_line())?;
+                let loaded = load_for_server(&args)?;
                 match restart.instance() {
+                    Some(instance) if restart.continuity => {
+                        let is_file_named = args.command_line().file.is_some();
+                        for warning in daemon::check_continuity(&loaded, is_file_named, &instance)? {
+                            print_line(&warning)?;
+                        }
+                    }
                     Some(instance) => daemon::preflight(&loaded.config, &instance)?,
                     None => config_command::check(&loaded)?,
                 }
                 Ok(ExitCode::SUCCESS)
             }
-            ConfigCommand::Show { args, origin } => {
-                config_command::show(&kvd_config::load(&args.command_line())?, origin)
-            }
+            ConfigCommand::Show { args, origin } => config_command::show(&load_for_server(&args)?, origin),
             ConfigCommand::Init { file } => config_command::init(&expand(&file)?),
         },
         Command::Token { command } => {
-            let which = command.which();
-            tokens::token(&kvd_config::load(&which.command_line())?, &which.which()?, &command)
+            let (loaded, selector) = select(command.which(), load_strictly)?;
+            tokens::token(&loaded, &selector, &command)
         }
         Command::Cert { command } => cert::cert(&command),
 
         Command::Cluster { command } => match command {
             ClusterCommand::Init { address, args } => {
-                cluster::init(&kvd_config::load(&args.command_line())?.config, &address)
+                cluster::init(&load_for_tool(Tool::Init, args.command_line())?, &address)
             }
             ClusterCommand::Secret { files } => cluster::create_secrets(&files),
-            ClusterCommand::Drain { delay, args } => cluster::drain(&load_without_listening(&args)?, delay),
-            ClusterCommand::Shrink(args) => cluster::shrink(&load_without_listening(&args)?),
+            ClusterCommand::Drain { delay, args } => {
+                cluster::drain(&load_for_tool(Tool::Drain, args.command_line())?, delay)
+            }
+            ClusterCommand::Shrink(args) => cluster::shrink(&load_for_tool(Tool::Shrink, args.command_line())?),
             ClusterCommand::Recover { dir, address, args } => {
-                cluster::recover(&kvd_config::load(&args.command_line())?.config, &expand(&dir)?, &address)
+                cluster::recover(&load_for_tool(Tool::Recover, args.command_line())?, &expand(&dir)?, &address)
             }
             ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
-            ClusterCommand::Try { stop: true, .. } => cluster::stop_demo(),
+            ClusterCommand::Try { stop: true, partitions } => cluster::stop_demo(partitions.partitions),
         },
 
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
         Command::Salvage { dir, to } => inspect::salvage(&data_dir(&dir)?, &expand(&to)?),
         Command::Rewind { args, config } => {
-            let line = CommandLine { skips_listen_checks: true, ..config.command_line() };
-            rewind::run(&kvd_config::load(&line)?.config.data_dir, &args)
+            rewind::run(&load_for_tool(Tool::Rewind, config.command_line())?.data_dir, &args)
         }
 
         Command::Completions { shell } => {
@@ -130,9 +140,40 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Loads a server's configuration for a command that serves no clients.
-fn load_without_listening(args: &flags::ServeArgs) -> Result<Config, ConfigError> {
-    Ok(kvd_config::load(&CommandLine { skips_listen_checks: true, ..args.command_line() })?.config)
+/// Loads the configuration of a server that is about to be started or checked.
+fn load_for_server(args: &flags::ServeArgs) -> Result<Loaded, ConfigError> {
+    let mut loaded = kvd_config::load(&args.command_line())?;
+    let unused = unused_in_memory(&loaded);
+    loaded.config.warnings.extend(unused);
+    Ok(loaded)
+}
+
+/// Loads a server's configuration for a command that starts no server, and reports the flags that it does not use.
+fn load_for_tool(tool: Tool, line: CommandLine<'_>) -> Result<Config, ConfigError> {
+    // `init` and `recover` prepare a server, so they reject the listen addresses that its start would reject.
+    let skips_listen_checks = !matches!(tool, Tool::Init | Tool::Recover);
+    let loaded = kvd_config::load(&CommandLine { skips_listen_checks, ..line })?;
+    print_warnings(tool.unused_flags(&loaded));
+    Ok(loaded.config)
+}
+
+/// Loads the configuration with `load`, returns it with the server selection, and reports the options that `--listen`
+/// overrules.
+fn select(
+    args: &SelectorArgs,
+    load: impl FnOnce(&CommandLine<'_>, &ServerSelector) -> Result<Loaded, ConfigError>,
+) -> anyhow::Result<(Loaded, ServerSelector)> {
+    let selector = args.which()?;
+    let loaded = load(&args.command_line(), &selector)?;
+
+    let is_dir_set = loaded.layers.settings().any(|(name, _)| name == "storage.dir");
+    print_warnings(selector.overruled(&loaded.config, is_dir_set)?);
+    Ok((loaded, selector))
+}
+
+/// Loads the configuration for a command that depends on it being valid.
+fn load_strictly(line: &CommandLine<'_>, _: &ServerSelector) -> Result<Loaded, ConfigError> {
+    kvd_config::load(line)
 }
 
 /// Resolves a data directory argument, and prints a warning if the result is surprising.
@@ -146,9 +187,9 @@ fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
 
 /// Loads the configuration for a command that only needs to find a server. If `--data-dir` or `--listen` is given, an
 /// invalid file is ignored, so that the server can still be stopped.
-fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config, ConfigError> {
+fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Loaded, ConfigError> {
     let error = match kvd_config::load(line) {
-        Ok(loaded) => return Ok(loaded.config),
+        Ok(loaded) => return Ok(loaded),
         Err(error) => error,
     };
 
@@ -165,7 +206,7 @@ fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config
     let dir = line.dir.clone();
     let loaded = kvd_config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
     report(&anyhow!("{error}; ignoring the file and using {named_by}"));
-    Ok(loaded.config)
+    Ok(loaded)
 }
 
 /// Returns whether the error means that the reader closed our output early, as `head` does.

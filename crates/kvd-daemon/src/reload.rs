@@ -5,17 +5,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
-use kvd_config::{AvailableMemory, Config, ConfigError, Loaded};
+use kvd_config::{AvailableMemory, Config, Loaded};
 use kvd_server::Supervisor;
 use toml::Table;
 use tracing::{error, warn};
 
+use crate::config_source::{Candidate, ConfigSource};
 use crate::daemon::open_log;
 use crate::logging::Logging;
 use crate::notify;
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
-const RELOADABLE: [&str; 14] = [
+const RELOADABLE: [&str; 18] = [
     "cluster.extra_secret_file",
     "cluster.nodes",
     "cluster.secret_file",
@@ -24,20 +25,21 @@ const RELOADABLE: [&str; 14] = [
     "limits.inbound_bytes_max",
     "log.level",
     "memory.max",
+    "memory.policy",
+    "resp.notify",
     "security.admin_token_file",
     "security.tokens",
     "server.stop_timeout",
+    "slow_log.entries_max",
+    "slow_log.threshold",
     "tls.cert",
     "tls.client_ca",
     "tls.key",
 ];
 
-/// A function that reads all configuration sources again.
-pub(crate) type Read = dyn Fn() -> Result<Loaded, ConfigError> + Send + Sync;
-
 /// The state needed to reload the configuration and report what changed.
 pub(crate) struct Reload {
-    read: Arc<Read>,
+    source: Arc<ConfigSource>,
     /// All settings at startup.
     started: Table,
     /// The per-request key limits for Redis clients at startup. They are recorded separately because they depend on
@@ -51,22 +53,28 @@ pub(crate) struct Reload {
 }
 
 impl Reload {
-    pub(crate) fn new(read: Arc<Read>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
+    pub(crate) fn new(source: Arc<ConfigSource>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
         let current = Mutex::new(loaded.config.clone());
         let started_resp_counts = kvd_config::counts(&loaded.config.resp_limits);
-        Reload { read, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
+        Reload { source, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
     }
 
     async fn read_and(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
-        let read = Arc::clone(&self.read);
+        let source = Arc::clone(&self.source);
         // Loading can block on DNS lookups.
-        let loaded = tokio::task::spawn_blocking(move || read()).await.context("reading the configuration")??;
-        self.apply(loaded, apply)
+        let candidate =
+            tokio::task::spawn_blocking(move || source.read()).await.context("reading the configuration")??;
+        self.apply(&candidate, apply)
     }
 
-    /// Makes `loaded` the current configuration if `apply` accepts it. Returns the changed settings that need a restart.
-    fn apply(&self, loaded: Loaded, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
-        let mut config = loaded.config;
+    /// Makes `candidate` the current configuration if `apply` accepts it. Returns the changed settings that need a restart.
+    fn apply(
+        &self,
+        candidate: &Candidate,
+        apply: impl FnOnce(&Config) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Vec<String>> {
+        let loaded = &candidate.loaded;
+        let mut config = loaded.config.clone();
         let kept = self.current().retain_security_settings(&mut config);
         // The server reports the old value of a setting until the restart that applies the new value.
         for (next, current) in config.listed_settings.iter_mut().zip(&self.current().listed_settings) {
@@ -76,6 +84,9 @@ impl Reload {
         }
 
         apply(&config)?;
+        if let Err(error) = self.source.commit(candidate) {
+            error!("kvd commands will not know the server's current configuration and token files: {error:#}");
+        }
         self.logging.set_level(config.log.level)?;
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max, kvd_store::expects_cluster(&config))
         {
@@ -102,8 +113,7 @@ impl Reload {
     /// [`RELOADABLE`]. A listed node reads its configuration again, because it does not reload while it waits for its cluster.
     pub(crate) fn for_restart(&self, started: &Config) -> Config {
         if !started.cluster.nodes.is_empty()
-            && let Err(error) =
-                (self.read)().map_err(Into::into).and_then(|loaded| self.apply(loaded, kvd_server::check_files))
+            && let Err(error) = self.source.read().and_then(|candidate| self.apply(&candidate, kvd_server::check_files))
         {
             error!("cannot reload the configuration, so the previous one stays in effect: {error:#}");
         }
@@ -118,8 +128,13 @@ impl Reload {
         config.limits.inbound_bytes_max = current.limits.inbound_bytes_max;
         config.uncapped_inbound_bytes_max = current.uncapped_inbound_bytes_max;
         config.memory.max = current.memory.max;
+        config.memory.policy = current.memory.policy;
+        config.notify = current.notify;
+        config.slow_log = current.slow_log;
         config.loading_bytes_max = current.loading_bytes_max;
-        config.shared_settings.extend(current.shared_settings.into_iter().filter(|(name, _)| name == "memory.max"));
+        config
+            .shared_settings
+            .extend(current.shared_settings.into_iter().filter(|(name, _)| name.starts_with("memory.")));
         config.admin_token_file = current.admin_token_file;
         config.tokens = current.tokens;
         config.stop_timeout = current.stop_timeout;

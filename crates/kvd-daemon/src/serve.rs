@@ -12,10 +12,11 @@ use kvd_server::CannotListen;
 use kvd_store::End;
 use tracing::{error, info, warn};
 
-use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, Sources, address_conflict_hint};
+use crate::config_source::ConfigSource;
+use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, address_conflict_hint, close_inherited};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
-use crate::{logging, notify, print_line, progress, tuning};
+use crate::{load_for_server, logging, notify, print_line, progress, tuning};
 
 /// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -29,7 +30,11 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         rustix::process::setsid().context("cannot create a new session")?;
     }
 
-    let loaded = kvd_config::load(&args.command_line())?;
+    let loaded = load_for_server(args)?;
+    if daemon {
+        close_inherited(&loaded);
+    }
+
     let log = number.map(|number| log_path(&loaded.config, number));
     let logging = logging::start(&loaded.config.log, log.clone())?;
 
@@ -41,9 +46,9 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     }
 
-    let sources = Sources::new(&loaded, &args.command_line(), &dir);
-    let reload = Reload::new(read_again(args, dir), &loaded, logging, log.clone());
-    Ok(match run(&loaded.config, &reload, number, launch, &sources, log.as_deref()) {
+    let source = Arc::new(ConfigSource::new(args, dir, &loaded, launch));
+    let reload = Reload::new(Arc::clone(&source), &loaded, logging, log.clone());
+    Ok(match run(&loaded.config, &reload, number, &source, log.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{error:#}");
@@ -59,20 +64,12 @@ fn log_path(config: &Config, number: u32) -> PathBuf {
     path.canonicalize().unwrap_or(path)
 }
 
-/// Returns a function that reloads the configuration, resolving relative paths against the original directory `dir`.
-fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
-    let args = args.clone();
-    Arc::new(move || kvd_config::load(&kvd_config::CommandLine { dir: dir.clone(), ..args.command_line() }))
-}
-
-/// Locks the pid file and runs the server. For a daemon, `number` is the instance number, `launch` the launch
-/// parameters, and `log` the log file.
+/// Locks the pid file and runs the server. For a daemon, `number` is the instance number, and `log` the log file.
 fn run(
     config: &Config,
     reload: &Reload,
     number: Option<u32>,
-    launch: Option<Launch>,
-    sources: &Sources,
+    source: &ConfigSource,
     log: Option<&Path>,
 ) -> anyhow::Result<()> {
     let instance = Instance::create(&config.data_dir, ANOTHER_DIR)?;
@@ -82,6 +79,7 @@ fn run(
         (None, None) => PidFile::acquire_free(instance.skip_persistent())?,
     };
     let pid_file = Arc::new(pid_file);
+    source.attach(&instance);
 
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
         warn!("{warning}");
@@ -96,14 +94,14 @@ fn run(
     let format = config.log.format;
     let mut is_first = true;
     let mut serve = |config: &Config| {
-        kvd_server::run(config, &instance.socket_file(), reload, show(launch.is_some()), |started| {
+        kvd_server::run(config, &instance.socket_file(), reload, show(number.is_some()), |started| {
             let mut ready = Ready::new(started, &instance, log, config.console);
             ready.mended.extend(config.data_dir_warning.clone());
             if config.durability.is_none() && kvd_store::has_data(instance.dir()) {
                 ready.mended.push("the existing store in that directory was neither loaded nor changed".to_owned());
             }
             let format = std::mem::take(&mut is_first).then_some(format);
-            if let Err(error) = announce(ready, launch.clone(), sources, &instance, &pid_file, format) {
+            if let Err(error) = announce(ready, source, &instance, &pid_file, format) {
                 // Failing to announce readiness is not fatal, because the server can still serve clients.
                 error!("{error:#}");
             }
@@ -154,8 +152,7 @@ fn show(daemon: bool) -> kvd_server::Show {
 /// Writes the ready file for `kvd status`, and prints the startup line if `format` is given.
 fn announce(
     mut ready: Ready,
-    launch: Option<Launch>,
-    sources: &Sources,
+    source: &ConfigSource,
     instance: &Instance,
     pid_file: &Arc<PidFile>,
     format: Option<LogFormat>,
@@ -165,8 +162,7 @@ fn announce(
         LogFormat::Json => serde_json::to_string(&ready),
     });
 
-    ready.launch = launch;
-    ready.sources = Some(sources.clone());
+    source.describe(&mut ready);
     if let Err(error) = ready.write(instance) {
         error!("{error:#}; retrying, but kvd commands will not see this server as ready until then");
         tokio::spawn(write_later(ready, instance.clone(), Arc::clone(pid_file)));

@@ -12,7 +12,7 @@ use kvd_store::{PARTITIONS_DIR, SECRET_FILE};
 use kvd_types::Partitions;
 
 use crate::daemon::address_conflict_hint;
-use crate::{note, print_line};
+use crate::{note, print_line, print_warnings};
 
 /// The directory that holds the members' data directories.
 const DIR: &str = "kvd-try";
@@ -43,6 +43,10 @@ impl Member {
 
 /// Starts the members that are not running, and prints the addresses of all members.
 pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
+    if env::var_os("KVD_CONFIG").is_some_and(|file| Path::new(&file).is_file()) {
+        print_warnings(["KVD_CONFIG has no effect, because the demo cluster reads no configuration file".to_owned()]);
+    }
+
     let first = MEMBERS[0];
     let secret = first.dir().join(SECRET_FILE);
     if !secret.exists() {
@@ -101,7 +105,10 @@ Stop the cluster with `kvd cluster try --stop`",
 }
 
 /// Stops all members and keeps their data.
-pub(crate) fn stop_demo() -> anyhow::Result<ExitCode> {
+pub(crate) fn stop_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
+    if partitions.is_some() {
+        print_warnings(["--partitions has no effect with --stop".to_owned()]);
+    }
     if !Path::new(DIR).exists() {
         bail!("no {DIR} in this directory: change to the directory where you ran `kvd cluster try`");
     }

@@ -108,6 +108,11 @@ impl Instance {
         self.file("admin.sock")
     }
 
+    /// Returns the path of the link with which `kvd reload --config` names a file to the server with this process ID.
+    pub(super) fn switch_link(&self, pid: u32) -> PathBuf {
+        self.file(&format!("config-{pid}"))
+    }
+
     fn file(&self, extension: &str) -> PathBuf {
         self.dir.join(match self.number {
             1 => format!("kvd.{extension}"),

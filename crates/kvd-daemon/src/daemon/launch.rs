@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use kvd_config::ConfigError;
 
 use super::Instance;
+use super::sources::is_setting_variable;
 use crate::is_directory;
 
 /// The environment variables, other than kvd's own, that affect default paths.
@@ -66,36 +67,55 @@ impl Launch {
         Ok(())
     }
 
+    /// Returns these parameters with `file` as the configuration file.
+    pub(crate) fn with_config(mut self, file: &Path) -> Launch {
+        if let Some(index) = self.args.iter().position(|arg| arg == "--config") {
+            self.args.drain(index..=index + 1);
+        }
+        self.args.retain(|arg| !arg.as_encoded_bytes().starts_with(b"--config="));
+        self.args.extend(["--config".into(), file.into()]);
+        self
+    }
+
     /// Runs `kvd config check` with these parameters, and returns its error if the configuration is invalid.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        match failure(&mut self.command(["config", "check"])?)? {
-            Some(error) => Err(ConfigError::new(error).into()),
-            None => Ok(()),
-        }
+        output(&mut self.command(["config", "check"])?)?.map_err(ConfigError::new)?;
+        Ok(())
+    }
+
+    /// Fails if a server with these parameters would lose the store or the tokens of `instance`. Returns any warnings.
+    pub(super) fn check_continuity(&self, instance: &Instance) -> anyhow::Result<Vec<String>> {
+        let warnings = output(self.check_replacing(instance)?.arg("--continuity"))?.map_err(ConfigError::new)?;
+        Ok(warnings.lines().map(str::to_owned).collect())
     }
 
     /// Fails if a server with these parameters could not start in place of `instance`.
     pub(super) fn preflight(&self, instance: &Instance) -> anyhow::Result<()> {
+        output(&mut self.check_replacing(instance)?)?.map_err(anyhow::Error::msg)?;
+        Ok(())
+    }
+
+    fn check_replacing(&self, instance: &Instance) -> anyhow::Result<Command> {
         let mut command = self.command(["config", "check"])?;
         command.arg("--replacing-dir").arg(std::path::absolute(instance.dir())?);
         command.arg(format!("--replacing-instance={}", instance.number()));
-
-        match failure(&mut command)? {
-            Some(error) => bail!(error),
-            None => Ok(()),
-        }
+        Ok(command)
     }
 }
 
-/// Runs a `kvd` command, and returns its error message if it fails.
-fn failure(command: &mut Command) -> anyhow::Result<Option<String>> {
+/// Runs a `kvd` command, and returns its standard output, or its error message if it fails.
+fn output(command: &mut Command) -> anyhow::Result<Result<String, String>> {
     let output = command.output().context("cannot run the kvd executable")?;
+    if output.status.success() {
+        return Ok(Ok(String::from_utf8_lossy(&output.stdout).into_owned()));
+    }
+
     let error = String::from_utf8_lossy(&output.stderr);
-    Ok((!output.status.success()).then(|| error.trim_end().trim_start_matches("kvd: ").to_owned()))
+    Ok(Err(error.trim_end().trim_start_matches("kvd: ").to_owned()))
 }
 
 /// Returns whether an environment variable affects the configuration.
 fn affects_config(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    name == "KVD_CONFIG" || name.starts_with("KVD_") && name.contains("__") || PATH_VARIABLES.contains(&&*name)
+    name == "KVD_CONFIG" || is_setting_variable(&name) || PATH_VARIABLES.contains(&&*name)
 }

@@ -12,9 +12,12 @@
 //! A server prints one startup line when it is ready, so the process that starts it need not poll or guess ports.
 
 mod admin_client;
+mod continuity;
+mod descriptors;
 mod instance;
 mod launch;
 mod member;
+mod own_settings;
 mod pidfile;
 mod preflight;
 mod ready;
@@ -27,18 +30,23 @@ mod start;
 mod state;
 mod status;
 mod stop;
+mod switch;
 
+pub(crate) use continuity::check_continuity;
+pub(crate) use descriptors::close_inherited;
 pub(crate) use instance::{ANOTHER_DIR, Instance, open_log};
 pub(crate) use launch::Launch;
 pub(crate) use member::RunningServer;
+pub(crate) use own_settings::OwnSettings;
 pub(crate) use pidfile::PidFile;
 pub(crate) use preflight::{PreflightArgs, preflight};
 pub(crate) use ready::Ready;
 pub(crate) use reload::{reload, reload_running};
 pub(crate) use restart::restart;
 pub(crate) use selector::ServerSelector;
-pub(crate) use sources::Sources;
+pub(crate) use sources::{Sources, is_from_file};
 pub(crate) use start::start;
 pub(crate) use state::address_conflict_hint;
 pub(crate) use status::status;
 pub(crate) use stop::{StopArgs, stop};
+pub(crate) use switch::requested_file;

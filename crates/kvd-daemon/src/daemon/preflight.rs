@@ -33,6 +33,9 @@ pub(crate) struct PreflightArgs {
     replacing_dir: Option<PathBuf>,
     #[arg(long, hide = true, requires = "replacing_dir")]
     replacing_instance: Option<u32>,
+    /// Check only that the store and the tokens are kept, and print any warnings.
+    #[arg(long, hide = true, requires = "replacing_dir")]
+    pub(crate) continuity: bool,
 }
 
 impl PreflightArgs {

@@ -9,13 +9,15 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use kvd_config::{Address, ConfigError, Loaded};
+use kvd_files::quoted;
 use kvd_store::CLUSTER;
 use serde::Deserialize;
 
 use super::admin_client::send_request;
 use super::running::{self, ready_servers};
-use super::{Instance, Ready, ServerSelector};
-use crate::{print_line, print_warnings};
+use super::switch::{while_requesting, withdraw_request};
+use super::{Instance, OwnSettings, Ready, ServerSelector};
+use crate::{note, print_line, print_warnings};
 
 /// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]
@@ -27,7 +29,8 @@ struct ReloadResponse {
 }
 
 /// Reloads the selected server, and returns once all reloadable settings are in effect.
-pub(crate) fn reload(loaded: &Loaded, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
+pub(crate) fn reload(own: &OwnSettings<'_>, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
+    let loaded = own.loaded;
     let config = &loaded.config;
     let instance = match pid {
         // Search all processes, because the configuration file may now name a different data directory.
@@ -44,30 +47,83 @@ pub(crate) fn reload(loaded: &Loaded, which: &ServerSelector, pid: Option<u32>) 
         },
     };
 
-    let waiting = request_reload(&instance)?;
-    print_file_warnings(&instance)?;
+    if pid.is_some() && which.is_in_memory_named {
+        print_warnings(["--in-memory has no effect, because --pid selects the server".to_owned()]);
+    }
+
+    let ready = Ready::read(&instance)?;
+    if let Some(ready) = &ready {
+        // An interrupted command may have left its request behind.
+        withdraw_request(&instance, ready.pid)?;
+    }
+    let switch = ready.as_ref().and_then(|ready| Some((ready, own.new_file(ready)?)));
+    let waiting = match switch {
+        Some((ready, file)) => switch_file(&instance, ready, own, file)?,
+        None => request_reload(&instance)?,
+    };
+
+    let is_complete = print_file_warnings(&instance, own, switch.is_some())?;
     check_certificate(&instance, &waiting)?;
 
-    match waiting {
-        waiting if waiting.is_empty() => print_line("the configuration was reloaded, and all settings are in effect")?,
-        waiting => {
-            let waiting = waiting.join(", ");
-            let flags = instance.flags();
-            print_line(&format!(
-                "the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): \
-                 {waiting}"
-            ))?;
-        }
+    if !waiting.is_empty() {
+        let waiting = waiting.join(", ");
+        let flags = instance.flags();
+        print_line(&format!(
+            "the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): {waiting}"
+        ))?;
+    } else if is_complete {
+        print_line("the configuration was reloaded, and all settings are in effect")?;
+    } else {
+        print_line("the configuration was reloaded, except for the settings in the warnings")?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the warnings about the server's configuration file, which the server itself only logs.
-pub(super) fn print_file_warnings(instance: &Instance) -> anyhow::Result<()> {
-    if let Some(sources) = Ready::read(instance)?.and_then(|ready| ready.sources) {
-        print_warnings(sources.months_warnings());
+/// Makes the server read `file` from now on, and returns the changed settings that need a restart.
+fn switch_file(instance: &Instance, ready: &Ready, own: &OwnSettings<'_>, file: &Path) -> anyhow::Result<Vec<String>> {
+    let waiting = while_requesting(instance, ready.pid, file, || request_reload(instance))?;
+
+    let shown = file.display();
+    if !Ready::read(instance)?.is_some_and(|ready| own.is_read_by(&ready)) {
+        bail!(
+            "the server did not confirm the switch to {shown}, probably because it runs an older version. Restart it with \
+             `--config {}`",
+            quoted(file)
+        );
     }
-    Ok(())
+
+    note(&format!("the server now reads {shown}"));
+    if ready.launch.is_none() {
+        let advice = "the server runs in the foreground: add the same --config to the command that starts it";
+        print_warnings([format!("the next start will not read {shown} by itself, because {advice}")]);
+    }
+    Ok(waiting)
+}
+
+/// Prints the warnings about the server's configuration file, which the server itself only logs, and about the settings of
+/// this command that the server does not use. Returns whether it uses them all.
+pub(super) fn print_file_warnings(
+    instance: &Instance,
+    own: &OwnSettings<'_>,
+    is_switched: bool,
+) -> anyhow::Result<bool> {
+    let Some(ready) = Ready::read(instance)? else { return Ok(true) };
+    let mut unapplied = own.unapplied(&ready);
+    if is_switched {
+        unapplied.extend(own.overridden(&ready));
+    }
+
+    if let Some(sources) = &ready.sources {
+        print_warnings(sources.months_warnings());
+        let lost = |file: &Path| {
+            format!("{} no longer exists: restore it, or name another file with --config", file.display())
+        };
+        unapplied.extend(sources.lost_file().map(lost));
+    }
+
+    let is_complete = unapplied.is_empty();
+    print_warnings(unapplied);
+    Ok(is_complete)
 }
 
 /// Fails if the server's TLS certificate is still expired after a reload. The server itself accepts such a reload, so

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use kvd_config::Config;
 use kvd_files::quoted;
 use kvd_journal::{Disk, RealDisk};
 use kvd_store::has_data;
@@ -13,14 +12,15 @@ use kvd_store::has_data;
 use super::reload::print_file_warnings;
 use super::start::{launch, running};
 use super::stop::{check_saved, terminate};
-use super::{ANOTHER_DIR, Instance, Launch, Ready, ServerSelector, StopArgs};
-use crate::print_line;
+use super::{ANOTHER_DIR, Instance, Launch, OwnSettings, Ready, ServerSelector, StopArgs};
+use crate::{print_line, print_warnings};
 
 /// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Restarts the selected server, and returns once the new process is ready.
-pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn restart(own: &OwnSettings<'_>, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
+    let config = &own.loaded.config;
     let Some(instance) = which.find_to_restart(config)? else {
         bail!("{}\nnothing was done", which.not_found(config)?)
     };
@@ -37,10 +37,13 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
                 instance.not_running_message()
             );
         };
+        let new_file = Ready::read(&instance)?.and_then(|ready| own.new_file(&ready));
+        let parameters = switched(parameters, new_file);
         parameters.check_dir(&instance)?;
         parameters.check()?;
+        print_warnings(parameters.check_continuity(&instance).context("kvd was not started")?);
         print_line("kvd was not running: starting it with its previous settings")?;
-        return relaunch(&instance, &parameters);
+        return relaunch(&instance, &parameters, own, new_file);
     };
 
     let Some(ready) = Ready::read(&instance)? else {
@@ -57,6 +60,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
 
     let process = pid;
     let pid = pid.as_raw_nonzero();
+    let new_file = own.new_file(&ready);
     let Some(parameters) = ready.launch else {
         bail!(
             "this kvd (pid {pid}) runs in the foreground: restart it the way it was started, for example with \
@@ -64,10 +68,13 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
         );
     };
 
+    let parameters = switched(parameters, new_file);
     parameters.check_dir(&instance)?;
     parameters
         .check()
         .with_context(|| format!("kvd was not restarted (pid {pid}) because the configuration is invalid"))?;
+    let warnings =
+        parameters.check_continuity(&instance).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
     // A failed disk is often read-only. A new server could not start on it, while the running one can still serve
     // reads.
     Instance::create(instance.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
@@ -91,12 +98,25 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
             .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\n{hint}"))?;
     }
 
+    print_warnings(warnings);
     terminate(&instance, config, ending)?;
-    relaunch(&instance, &parameters)
+    relaunch(&instance, &parameters, own, new_file)
 }
 
-fn relaunch(instance: &Instance, parameters: &Launch) -> anyhow::Result<ExitCode> {
+fn switched(parameters: Launch, new_file: Option<&Path>) -> Launch {
+    match new_file {
+        Some(file) => parameters.with_config(file),
+        None => parameters,
+    }
+}
+
+fn relaunch(
+    instance: &Instance,
+    parameters: &Launch,
+    own: &OwnSettings<'_>,
+    new_file: Option<&Path>,
+) -> anyhow::Result<ExitCode> {
     let status = launch(instance.clone(), parameters)?;
-    print_file_warnings(instance)?;
+    print_file_warnings(instance, own, new_file.is_some())?;
     Ok(status)
 }

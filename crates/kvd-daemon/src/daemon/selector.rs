@@ -8,6 +8,7 @@ use kvd_config::{Address, Config, Loaded};
 
 use super::admin_client::is_listened_on;
 use super::running::{holder, ready_servers};
+use super::sources::is_same_file;
 use super::state::{line, list_running, running};
 use super::{Instance, Ready};
 
@@ -92,6 +93,30 @@ impl ServerSelector {
         let servers_file = sources.config_file().and_then(|file| fs::canonicalize(file).ok());
         let commands_file = loaded.file.as_ref().and_then(|file| fs::canonicalize(file).ok());
         (servers_file == commands_file).then_some(instance)
+    }
+
+    /// Returns a warning for each option that `--listen` overrules. `is_dir_set` says whether `config` sets `storage.dir`.
+    pub(crate) fn overruled(&self, config: &Config, is_dir_set: bool) -> anyhow::Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        if self.listen.is_empty() {
+            return Ok(warnings);
+        }
+
+        for instance in self.find(config)? {
+            let dir = instance.dir().display();
+            if self.is_in_memory_named && !instance.is_in_memory() {
+                warnings.push(format!(
+                    "--in-memory has no effect, because --listen selects the persistent server in {dir}"
+                ));
+            }
+            if is_dir_set && !is_same_file(instance.dir(), &config.data_dir) {
+                warnings.push(format!(
+                    "storage.dir is {}, but --listen selects the server in {dir}. To search only one directory, add --data-dir",
+                    config.data_dir.display()
+                ));
+            }
+        }
+        Ok(warnings)
     }
 
     /// Returns the flags of the running server that `kvd reload` would select, for a hint.

@@ -8,13 +8,13 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kvd_config::Loaded;
+use kvd_config::{ConfigError, Loaded};
 use kvd_files::quoted;
 use kvd_platform::Process;
 use kvd_store::has_data;
 use rustix::process::Pid;
 
-use super::{ANOTHER_DIR, Instance, Launch, Ready, open_log, running};
+use super::{ANOTHER_DIR, Instance, Launch, Ready, is_from_file, open_log, running};
 use crate::{note, print_line, print_warnings, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
@@ -26,6 +26,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a server with this configuration and returns when it is ready.
 pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
+    check_file_is_readable_again(loaded)?;
+
     let dir = &loaded.config.data_dir;
     let is_anywhere =
         loaded.config.durability.is_some() && loaded.layers.settings().all(|(name, _)| name != "storage.dir");
@@ -52,12 +54,26 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     // Skip `kvd start`. The remaining flags are also valid for `serve`.
     let status = launch(instance, &Launch::of_this_process(2)?)?;
 
-    print_warnings(loaded.layers.months_warnings());
+    print_warnings(loaded.config.warnings.iter().cloned());
     print_warnings(kvd_server::certificate_warnings(&loaded.config));
     for hint in tuning::hints(&loaded.config) {
         note(&format!("hint: {hint}"));
     }
     Ok(status)
+}
+
+/// Fails if this process has read its settings from a pipe or from standard input, where the server would find nothing.
+fn check_file_is_readable_again(loaded: &Loaded) -> Result<(), ConfigError> {
+    let has_settings = loaded.layers.settings().any(|(_, setting)| is_from_file(loaded, &setting.origin));
+    let is_input = |file: &Path| ["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"].map(Path::new).contains(&file);
+
+    match &loaded.file {
+        Some(file) if has_settings && (!file.is_file() || is_input(file)) => Err(ConfigError::new(format!(
+            "a background server cannot read its configuration from {}: name a regular file, or use `kvd serve`",
+            file.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.

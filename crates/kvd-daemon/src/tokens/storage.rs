@@ -15,6 +15,7 @@ use kvd_store::tokens::{ADMIN, Token};
 
 use super::file_access::save_tokens;
 use crate::daemon::{Instance, RunningServer, ServerSelector};
+use crate::print_warnings;
 use crate::settings_advice::new_config_file;
 
 /// The name of the token file when `security.tokens` is not set.
@@ -80,6 +81,21 @@ impl TokenStorage {
             Some(sources) => sources.tokens_file(),
             None => config.tokens.clone(),
         };
+
+        if running.is_none() && !which.listen.is_empty() {
+            let warning =
+                "--listen matches no running server, so this command uses the token file of its own configuration";
+            print_warnings([warning.to_owned()]);
+        }
+        if let Some(own) = &config.tokens
+            && configured.as_ref().is_none_or(|used| used != own && used.canonicalize().ok() != own.canonicalize().ok())
+        {
+            print_warnings([format!(
+                "{} ({}) is not used, because the running server has other token settings, which this command follows",
+                own.display(),
+                loaded.layers.origin("security.tokens")
+            )]);
+        }
 
         let is_stopped_member = running.is_none() && is_member(config);
         let (path, usage) = match (configured, running) {

@@ -11,10 +11,14 @@ use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
 mod advice;
+mod descriptors;
 mod discovery;
+mod live_settings;
+mod options;
 mod restart;
 mod sandbox;
 mod side_by_side;
+mod throwaway;
 mod tilde;
 
 use sandbox::{Outcome, Sandbox, kill};

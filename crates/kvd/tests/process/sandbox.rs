@@ -47,6 +47,37 @@ impl Sandbox {
         command
     }
 
+    /// Returns a command that runs a shell script in the environment of [`Sandbox::bare_command`], with `kvd` on its path.
+    pub(crate) fn shell(&self, script: &str) -> Command {
+        let kvd = self.bare_command(&[]);
+        let programs = std::path::Path::new(kvd.get_program()).parent().unwrap();
+
+        let mut shell = Command::new("bash");
+        shell.env_clear().envs(kvd.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        shell.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
+        shell.env("TMPDIR", self.dir.path()).current_dir(self.dir.path()).stdin(Stdio::null()).args(["-ec", script]);
+        shell
+    }
+
+    pub(crate) fn sh(&self, script: &str) -> Outcome {
+        Outcome::of(self.shell(script).output().unwrap())
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        fs::write(self.dir.path().join(name), text).unwrap();
+    }
+
+    /// Opens a Redis connection to the server in `data`.
+    pub(crate) fn connect(&self) -> kvd_testkit::RespConnection {
+        let ready: Value = serde_json::from_slice(&fs::read(self.data().join("kvd.ready")).unwrap()).unwrap();
+        kvd_testkit::RespConnection::open(ready["resp"][0].as_str().unwrap().parse().unwrap())
+    }
+
+    /// Returns what CONFIG GET shows for a parameter of the server in `data`.
+    pub(crate) fn parameter(&self, name: &str) -> String {
+        self.connect().run_line(&format!("CONFIG GET {name}"))
+    }
+
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.bare_command(args);
         command.args(["--data-dir", "data"]);
