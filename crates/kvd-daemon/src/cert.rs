@@ -5,12 +5,13 @@ mod authority;
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, absolute};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
-use kvd_files::{AtomicFile, expand, make_shared_dir};
+use kvd_files::{OutputFile, Readers, expand, make_shared_dir};
 use kvd_store::tokens::file::check_name;
 use kvd_tls::{quote, read_text};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType};
@@ -21,7 +22,7 @@ use self::authority::Authority;
 use crate::flags::CertCommand;
 use crate::service_group::{grant_read, service_group};
 use crate::settings_advice::{default_config_file, how_to_set};
-use crate::{note, print_line};
+use crate::{note, print_line, print_warnings};
 
 /// The prefix of the line in `server.pem` that lists its hosts. Renewal reads the hosts from this line.
 const HOSTS: &str = "hosts: ";
@@ -58,7 +59,7 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     // Append the CA certificate, so that clients can also use this file to verify the server.
     let ca = read_text(&authority.path)?;
     write_key(&key, &signed.key, true)?;
-    write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
+    write(&cert, Readers::Everyone, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
 
     print_line(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
     let settings = how_to_set(&default_config_file(), "tls", &[("cert", &absolute(cert)?), ("key", &absolute(key)?)]);
@@ -96,7 +97,7 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     let cert = dir.join(format!("{name}.pem"));
     let key = dir.join(format!("{name}.key"));
     write_key(&key, &signed.key, false)?;
-    write(&cert, 0o644, &signed.cert)?;
+    write(&cert, Readers::Everyone, &signed.cert)?;
 
     print_line(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
     let settings = how_to_set(&default_config_file(), "tls", &[("client_ca", &absolute(dir.join("ca.pem"))?)]);
@@ -123,22 +124,23 @@ fn now() -> anyhow::Result<Duration> {
     SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")
 }
 
-/// Writes a private key that only its owner can read. If root writes a server key, the service group, if any, can read
-/// it too.
+/// Writes a private key that only its owner can read. If root writes a server key that has no group of its own, the service
+/// group, if any, can read it too.
 fn write_key(path: &Path, key: &KeyPair, is_servers: bool) -> anyhow::Result<()> {
-    write(path, 0o600, &key.serialize_pem())?;
+    write(path, Readers::Owner, &key.serialize_pem())?;
     match service_group() {
-        Some(group) if is_servers && geteuid().is_root() => grant_read(group, path),
+        Some(group) if is_servers && geteuid().is_root() && path.metadata()?.gid() == 0 => grant_read(group, path),
         _ => Ok(()),
     }
 }
 
-fn write(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
-    let written = AtomicFile::with_mode(path, mode).and_then(|mut draft| {
-        draft.write_all(text.as_bytes())?;
-        draft.replace()
+fn write(path: &Path, readers: Readers, text: &str) -> anyhow::Result<()> {
+    let written = OutputFile::create(path, readers).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.finish()
     });
-    written.with_context(|| format!("cannot write {}", path.display()))
+    print_warnings(written.with_context(|| format!("cannot write {}", path.display()))?);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl AtomicFile {
         Ok(draft)
     }
 
-    fn with_permissions(target: &Path, permissions: Permissions) -> io::Result<AtomicFile> {
+    pub(crate) fn with_permissions(target: &Path, permissions: Permissions) -> io::Result<AtomicFile> {
         let make = || {
             let file = Builder::new().prefix(PREFIX).permissions(permissions).tempfile_in(directory_of(target))?;
             let path = file.path().to_owned();
@@ -54,6 +54,10 @@ impl AtomicFile {
         };
         let (file, unfinished) = SignalCleanup::create(|path| fs::remove_file(path), make)?;
         Ok(AtomicFile { file, _unfinished: unfinished, target: target.to_owned() })
+    }
+
+    pub(crate) fn as_file(&self) -> &File {
+        self.file.as_file()
     }
 
     /// Syncs the file and renames it to its target, replacing any existing file. If only the directory sync fails,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use kvd_files::Readers;
 use kvd_tls::{Certificate, NameAttribute, read_certificates, read_key, timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -126,7 +127,7 @@ fn create(path: &Path, key_path: &Path) -> anyhow::Result<()> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     write_key(key_path, &key, false)?;
-    write(path, 0o644, &params.self_signed(&key)?.pem())
+    write(path, Readers::Everyone, &params.self_signed(&key)?.pem())
 }
 
 fn params(common_name: &str, days: u32) -> anyhow::Result<CertificateParams> {

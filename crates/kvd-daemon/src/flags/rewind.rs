@@ -24,7 +24,7 @@ pub(crate) struct RewindArgs {
     /// Export only the keys that start with this prefix
     #[arg(long)]
     pub(crate) prefix: Option<String>,
-    /// The file to write; replaced if it exists
+    /// The file to write or replace; - is standard output
     #[arg(short, long)]
     pub(crate) file: Option<PathBuf>,
 }

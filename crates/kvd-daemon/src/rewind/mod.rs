@@ -13,13 +13,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kvd_cluster::{Moment, Past, RewindTarget, Rewound};
-use kvd_files::{AtomicFile, expand, quoted};
+use kvd_files::{OutputFile, Readers, expand, quoted};
 use kvd_journal::{RealDisk, Redo};
 use kvd_store::{OfflineExport, PARTITIONS_DIR, has_data, is_replica_complete};
 use kvd_types::{Key, Revision};
 
 use crate::flags::RewindArgs;
-use crate::{is_directory, note, print_line, progress};
+use crate::{is_directory, note, print_line, print_warnings, progress};
 
 /// The minimum time between two updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -181,8 +181,9 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
     };
 
     let cannot_write = || format!("cannot write {}", path.display());
-    // The file holds stored data, so only its owner may read it.
-    let mut file = AtomicFile::with_mode(path, 0o600).with_context(cannot_write)?;
+    let is_stdout = path.as_os_str() == "-";
+    let file = if is_stdout { OutputFile::stdout() } else { OutputFile::create(path, Readers::Owner) };
+    let mut file = file.with_context(cannot_write)?;
     let mut export = OfflineExport::new(prefix, stores.is_partitioned());
     let mut last = None;
     stores.for_each(&mut |mut past, progress| {
@@ -213,8 +214,8 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
     })?;
 
     let keys = export.finish(&mut file).with_context(cannot_write)?;
-    let is_replacing = path.symlink_metadata().is_ok();
-    file.replace().with_context(cannot_write)?;
+    let is_replacing = !is_stdout && path.is_file();
+    print_warnings(file.finish().with_context(cannot_write)?);
     if is_replacing {
         note(&format!("replaced the existing file {}", quoted(path)));
     }
@@ -227,6 +228,10 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
         _ => String::new(),
     };
     let noun = if keys == 1 { "key" } else { "keys" };
+    if is_stdout {
+        note(&format!("wrote {keys} {noun}{revision}"));
+        return Ok(());
+    }
     print_line(&format!("wrote {keys} {noun}{revision} to {}", quoted(path)))
 }
 

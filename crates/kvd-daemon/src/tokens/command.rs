@@ -53,7 +53,10 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
 
     match command {
         TokenCommand::List(_) => return list(&storage, listing, admin_file),
-        TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref(), config),
+        TokenCommand::Export { file, .. } => {
+            let file = file.as_deref().filter(|path| path.as_os_str() != "-");
+            return export(&listing.confirmed()?, file, config);
+        }
         TokenCommand::Import { .. } => import(&storage, listing, &conversion, config)?,
         TokenCommand::Create { new, .. } => {
             let tokens = listing.tokens;

@@ -12,12 +12,13 @@ use kvd_store::tokens::file::write_tokens;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use rustix::process::geteuid;
 
+use crate::print_warnings;
 use crate::service_group::{grant_read, service_group};
 
 /// Writes a token file. If that makes a file of root private, the server's group or user gets access to it.
 pub(super) fn save_tokens(path: &Path, tokens: &[Token], config: &Config) -> anyhow::Result<()> {
     let keeps_access = fs::metadata(path).is_ok_and(|old| old.uid() != 0 || old.mode() & 0o004 == 0);
-    write_tokens(path, tokens)?;
+    print_warnings(write_tokens(path, tokens)?);
     if keeps_access || !has_imported(tokens) || !geteuid().is_root() {
         return Ok(());
     }

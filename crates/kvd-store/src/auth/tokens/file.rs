@@ -4,18 +4,16 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvd_files::{AtomicFile, make_shared_dir};
+use kvd_files::{OutputFile, Readers, make_shared_dir};
 use kvd_rest::body::Restrictions;
 use kvd_types::text::decode_utf8;
 use kvd_types::{Database, Databases, Grant, UnknownDatabase};
-use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use toml::value::Datetime;
 
@@ -125,28 +123,16 @@ pub fn contents(tokens: &[Token]) -> String {
     format!("{HEAD}\n{}", to_text(tokens))
 }
 
-/// Atomically replaces the token file. A file with imported passwords is never world-readable.
-pub fn write_tokens(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
-    let text = contents(tokens);
+/// Atomically replaces the token file. A file with imported passwords is never world-readable. Returns a warning if the file
+/// has lost its owner, group or mode.
+pub fn write_tokens(path: &Path, tokens: &[Token]) -> anyhow::Result<Option<String>> {
+    // The server may run as another user, which must be able to read the file regardless of the umask.
+    let readers = if tokens.iter().any(|token| token.is_imported) { Readers::Owner } else { Readers::Everyone };
     let written = || {
-        // The server may run as another user, which must be able to read the file regardless of the umask.
-        let old = fs::metadata(path).ok();
-        let mut mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
-        if mode & 0o004 != 0 && tokens.iter().any(|token| token.is_imported) {
-            mode = 0o600;
-        }
-
         path.parent().map_or(Ok(()), make_shared_dir)?;
-        let mut draft = AtomicFile::with_mode(path, mode)?;
-        draft.write_all(text.as_bytes())?;
-        draft.replace()?;
-
-        // If the file is not world-readable, restore its previous owner and group, so that the server can still read
-        // it.
-        match old {
-            Some(old) if mode & 0o004 == 0 && geteuid().is_root() => chown(path, Some(old.uid()), Some(old.gid())),
-            _ => Ok(()),
-        }
+        let mut file = OutputFile::create(path, readers)?;
+        file.write_all(contents(tokens).as_bytes())?;
+        file.finish()
     };
     written().with_context(|| format!("cannot write {}", path.display()))
 }
@@ -243,6 +229,8 @@ pub fn date(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn token(name: &str, hash: u8) -> Token {
