@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_client::Builder;
-use kvd_files::{AtomicFile, expand_in, make_dir};
+use kvd_files::{OutputFile, Readers, expand_in, make_dir};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Exit, Failure};
@@ -111,8 +111,9 @@ fn example(name: &str) -> String {
     )
 }
 
-/// Adds or replaces the profile called `name`, and preserves the rest of the file.
-pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Failure> {
+/// Adds or replaces the profile called `name`, and preserves the rest of the file. Returns a warning if the file has lost its
+/// owner, group or mode.
+pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<Option<String>, Failure> {
     // Validate the file first. Rewriting an invalid file could lose its contents or leave it unusable.
     read(path)?;
     let before = if path.exists() { read_utf8(path)? } else { String::new() };
@@ -120,9 +121,9 @@ pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Fa
 
     let written = || {
         make_dir(path.parent().unwrap_or(Path::new("")), 0o700)?;
-        let mut draft = AtomicFile::new(path)?;
+        let mut draft = OutputFile::create(path, Readers::Default)?;
         draft.write_all(text.as_bytes())?;
-        draft.replace()
+        draft.finish()
     };
     let written = written().with_context(|| format!("cannot write {}", path.display()));
     written.map_err(|error| Failure::new(Exit::BadFile, error))

@@ -67,10 +67,13 @@ pub(crate) fn pairs(argument: &[u8]) -> Result<Vec<Pair>, SyntaxError> {
     Ok(pairs)
 }
 
-/// Returns the values of a list of pairs, without decoding their escapes.
-pub(crate) fn typed_values(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
-    let values = pieces(argument)?.into_iter().filter_map(|piece| Some(&piece[unescaped(piece, b'=')? + 1..]));
-    Ok(values.collect())
+/// A key and its value, with their escapes.
+pub(crate) type TypedPair<'a> = (&'a [u8], &'a [u8]);
+
+/// Splits a list of pairs, without decoding their escapes.
+pub(crate) fn typed_pairs(argument: &[u8]) -> Result<Vec<TypedPair<'_>>, SyntaxError> {
+    let pieces = pieces(argument)?.into_iter();
+    Ok(pieces.filter_map(|piece| unescaped(piece, b'=').map(|at| (&piece[..at], &piece[at + 1..]))).collect())
 }
 
 /// Returns whether the user typed a JSON document, and decoding its escapes has made it invalid.
@@ -201,7 +204,8 @@ fn plain(text: &[u8], piece: &[u8]) -> Result<Vec<u8>, SyntaxError> {
     unescape(text, EscapeStyle::Argument).map_err(|reason| SyntaxError::BadEscape { piece: quoted(piece), reason })
 }
 
-fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
+/// Splits an argument at its unescaped commas.
+pub(crate) fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
     if argument.is_empty() {
         return Err(SyntaxError::EmptyArgument);
     }

@@ -1,7 +1,7 @@
 //! The arguments, flags and help texts of each command. [`super`] lists the commands.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -144,9 +144,9 @@ pub(crate) struct Export {
     /// Export only keys with this prefix; escapes: \, \= \\ \n \t \xHH
     pub(crate) prefix: Option<OsString>,
 
-    /// Write to this file instead of standard output; the file is created only when the export is complete
+    /// Write to this file once the export is complete; - is standard output, which is the default
     #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
+    file: Option<PathBuf>,
 
     /// The file format
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "ndjson")]
@@ -159,6 +159,13 @@ pub(crate) struct Export {
     /// Remove PREFIX from each key; only with --format env
     #[arg(long, requires = "prefix")]
     pub(crate) strip_prefix: bool,
+}
+
+impl Export {
+    /// Returns the file to write, or `None` for standard output.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|path| path.as_os_str() != "-")
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -343,6 +350,12 @@ pub(crate) enum FileFormat {
     Cbor,
     /// A .env file: NAME=VALUE lines, with # comments, quotes and `export`. Variables are not expanded
     Env,
+    /// A Java .properties file
+    Properties,
+    /// The output of `consul kv export`, whose values are in base64
+    Consul,
+    /// The input of `wrangler kv bulk put`, whose values are text unless they are marked as base64
+    Wrangler,
 }
 
 #[derive(Debug, Args)]

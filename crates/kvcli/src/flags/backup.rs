@@ -100,7 +100,7 @@ pub(crate) struct RestoreBackup {
     /// Leave the store's tokens unchanged
     #[arg(long)]
     pub(crate) no_tokens: bool,
-    /// Write the backup's tokens to this new file, instead of changing the store's tokens
+    /// Write the backup's tokens to this new file, instead of changing the store's tokens; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "no_tokens")]
     pub(crate) tokens_file: Option<PathBuf>,
 }

@@ -84,6 +84,7 @@ pub(super) fn format(path: &[u8], head: &[u8]) -> Result<FileFormat, Failure> {
     let data = if is_skipped { nonblank_lines.find(|line| !is_comment(line)).unwrap_or(first) } else { first };
 
     Ok(match data.first() {
+        _ if named == Some(FileFormat::Properties) && !is_json_object(head) => FileFormat::Properties,
         // A CBOR map. No UTF-8 text starts with these bytes.
         Some(0xa0..=0xbf) => FileFormat::Cbor,
         Some(b'{') => match serde_json::from_slice::<BTreeMap<Cow<'_, str>, IgnoredAny>>(data) {
@@ -97,6 +98,10 @@ pub(super) fn format(path: &[u8], head: &[u8]) -> Result<FileFormat, Failure> {
             None => format_of_text(path, head, data)?,
         },
     })
+}
+
+fn is_json_object(head: &[u8]) -> bool {
+    head.trim_ascii_start().strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""))
 }
 
 /// Chooses between CSV, TSV and .env. `first` is the first line that holds data.

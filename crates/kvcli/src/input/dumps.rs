@@ -16,14 +16,15 @@ use super::json::check_syntax;
 use super::omitted::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
+use crate::flags::FileFormat;
 
 /// The kind of JSON dump, detected from the start of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dump {
     Etcd,
-    /// A JSON array exported by Consul or by Cloudflare's wrangler tool. The fields of each item show which tool wrote
-    /// it.
-    List,
+    /// A JSON array exported by Consul or by Cloudflare's wrangler tool. Unless the user has named the format, the fields of
+    /// the items show which tool wrote it.
+    List(Option<FileFormat>),
     /// A list of keys without values, as Consul returns for `?keys`.
     KeyNames,
 }
@@ -38,7 +39,7 @@ impl Dump {
         } else if head.starts_with(b"[\"") && !text.contains(&b'\t') {
             Some(Dump::KeyNames)
         } else if head.starts_with(b"[{") || head == b"[]" {
-            Some(Dump::List)
+            Some(Dump::List(None))
         } else {
             None
         }
@@ -60,8 +61,8 @@ impl Dump {
                 return Err(bad(file, "expected keys with values, found a JSON list of strings")
                     .hint("if it comes from Consul, request /v1/kv/?recurse instead of ?keys"));
             }
-            Dump::List if is_consul_response(text) => parse_consul_response(file, text, &mut note)?,
-            Dump::List => parse_list(file, text, &mut note)?,
+            Dump::List(format) if is_consul_response(text, format) => parse_consul_response(file, text, &mut note)?,
+            Dump::List(format) => parse_list(file, text, format, &mut note, &mut files.doubts)?,
         };
         Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, location: None }))))
     }
@@ -148,14 +149,16 @@ struct ConsulEntry {
     /// an `Option`.
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<String>,
+    #[serde(default)]
     flags: u64,
 }
 
-/// Returns whether the JSON is a Consul API response. Checks for the `Flags` field, because other programs also write
-/// `Key` and `Value` fields but do not encode values in base64.
-fn is_consul_response(text: &[u8]) -> bool {
+/// Returns whether the JSON is a Consul API response. Without `--format consul`, it needs the `Flags` field, because other
+/// programs also write `Key` and `Value` fields but do not encode values in base64.
+fn is_consul_response(text: &[u8], format: Option<FileFormat>) -> bool {
+    let field = if format == Some(FileFormat::Consul) { "Key" } else { "Flags" };
     let entries = serde_json::from_slice::<Vec<BTreeMap<String, IgnoredAny>>>(text);
-    entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key("Flags")))
+    entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key(field)))
 }
 
 fn parse_consul_response(
@@ -177,14 +180,11 @@ fn parse_consul_response(
 struct ListedPair {
     key: String,
     value: String,
-    /// Consul's per-key flags. The field is always present in Consul exports and never in wrangler files.
+    /// Consul's per-key flags. Consul's exports always have the field, but `consul kv import` does not need it.
     flags: Option<u64>,
-    #[serde(rename = "namespace")]
-    _namespace: Option<IgnoredAny>,
-    #[serde(rename = "partition")]
-    _partition: Option<IgnoredAny>,
-    #[serde(default)]
-    base64: bool,
+    namespace: Option<IgnoredAny>,
+    partition: Option<IgnoredAny>,
+    base64: Option<bool>,
     /// The expiry time in seconds since the Unix epoch.
     expiration: Option<u64>,
     /// The TTL in seconds. It takes precedence over `expiration`.
@@ -192,14 +192,59 @@ struct ListedPair {
     metadata: Option<IgnoredAny>,
 }
 
-fn parse_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Result<Vec<Set<'static>>, Failure> {
+impl ListedPair {
+    fn has_consul_field(&self) -> bool {
+        self.flags.is_some() || self.namespace.is_some() || self.partition.is_some()
+    }
+
+    fn has_wrangler_field(&self) -> bool {
+        self.base64.is_some() || self.expiration.or(self.expiration_ttl).is_some() || self.metadata.is_some()
+    }
+}
+
+/// Returns the format of a list, or `None` if it could be in either format.
+fn format_of_list(pairs: &[ListedPair]) -> Option<FileFormat> {
+    /// The length above which text is unlikely to be valid base64 by chance, as `true` is.
+    const WORD_BYTES_MAX: usize = 20;
+
+    if pairs.iter().any(ListedPair::has_wrangler_field) {
+        return Some(FileFormat::Wrangler);
+    }
+
+    let is_base64 = pairs.iter().all(|pair| STANDARD.decode(&pair.value).is_ok());
+    if pairs.iter().any(ListedPair::has_consul_field) {
+        return is_base64.then_some(FileFormat::Consul);
+    }
+
+    let looks_encoded = |ListedPair { value, .. }: &ListedPair| {
+        let is_text = STANDARD.decode(value).is_ok_and(|bytes| !bytes.is_empty() && str::from_utf8(&bytes).is_ok());
+        is_text || value.ends_with('=') || value.len() > WORD_BYTES_MAX
+    };
+    if is_base64 && pairs.iter().any(looks_encoded) { None } else { Some(FileFormat::Wrangler) }
+}
+
+fn parse_list(
+    file: &str,
+    text: &[u8],
+    format: Option<FileFormat>,
+    note: &mut dyn FnMut(usize, &str),
+    doubts: &mut Vec<String>,
+) -> Result<Vec<Set<'static>>, Failure> {
     let pairs: Vec<ListedPair> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
     note(flagged, "keys imported without their flags");
     note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
 
+    let format = format.or_else(|| format_of_list(&pairs));
+    if format.is_none() && pairs.iter().any(|pair| pair.flags.is_none()) {
+        doubts.push(format!(
+            "{file}: values without `flags` are read as text, although they may be base64; add --format consul to decode them, \
+             or --format wrangler to keep them"
+        ));
+    }
+
     let of_pair = |pair: ListedPair| {
-        let is_base64 = pair.base64 || pair.flags.is_some();
+        let is_base64 = format == Some(FileFormat::Consul) || pair.base64 == Some(true) || pair.flags.is_some();
         let value = if is_base64 { decode(file, &pair.value)? } else { pair.value.into_bytes() };
         let ttl = match (pair.expiration, pair.expiration_ttl) {
             (_, Some(s)) => Ttl::Ms(s.saturating_mul(1000)),

@@ -18,8 +18,9 @@ use serde_json::value::RawValue;
 use super::dumps::Dump;
 use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
 use super::json::{check_syntax, one_value};
+use super::omitted::Partial;
 use super::properties::Properties;
-use super::{Files, csv, detect, key, name, rdb, shell_quote, tsv};
+use super::{Files, csv, detect, java_properties, key, name, rdb, shell_quote, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -86,13 +87,38 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
                 None => body(&file, &text, Format::Json),
             }
         }
-        FileFormat::Env => env(&file, &text, files),
+        FileFormat::Env => env(&file, &text, options, files),
+        FileFormat::Properties => java_properties::items(&file, &text, files),
+        FileFormat::Consul | FileFormat::Wrangler => {
+            Dump::List(Some(format)).items(&file, &text, &Partial::default(), files)?.collect()
+        }
         _ => line_parser(&file, &text, true, options, format, files)?(Box::new(Cursor::new(text))).collect(),
     }
 }
 
-/// Reads the pairs of a `.env` file.
-pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
+/// Reads the pairs of a `.env` file. If only its content suggests that format, it may be a Java properties file instead.
+pub(super) fn env(file: &str, bytes: &[u8], options: FileOptions, files: &mut Files) -> Result<Vec<Item>, Failure> {
+    let items = env_items(file, bytes, files);
+
+    // A shell variable cannot have a dot in its name.
+    let has_dot =
+        |line: &[u8]| dotenv::split_name(&String::from_utf8_lossy(line)).is_some_and(|(name, _)| name.contains('.'));
+    let is_guess = options.format.or(format_by_name(file.as_bytes())).is_none();
+    if !is_guess || !lines(bytes).any(has_dot) {
+        return items;
+    }
+
+    let items = items.map_err(|failure| failure.hint("if this is a Java properties file, add --format properties"))?;
+    let differs = |java: Vec<Item>| !java.iter().map(|item| &item.set).eq(items.iter().map(|item| &item.set));
+    if java_properties::items(file, bytes, &mut Files::default()).is_ok_and(differs) {
+        files.doubts.push(format!(
+            "{file} is read as a .env file, but Java would read other values; add --format properties or --format env"
+        ));
+    }
+    Ok(items)
+}
+
+fn env_items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
     text::check_line_ends(bytes).map_err(|error| bad(file, error))?;
     let text = text::decode_utf8(bytes).map_err(|error| bad(file, error))?;
     let entries = dotenv::parse(&text).map_err(|error| bad(&format!("{file}:{}", error.line), error.reason))?;

@@ -14,7 +14,7 @@ use super::file::{FileOptions, env, line_parser, ndjson, object};
 use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::json::check_syntax;
 use super::omitted::{Partial, SkippedCounts};
-use super::{Files, detect, rdb, shell_quote};
+use super::{Files, detect, java_properties, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -53,10 +53,12 @@ pub(crate) fn open_import(
 
     let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let named = format_by_name(path);
-    let is_named = form.format.is_some() || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env));
+    let is_named = form.format.is_some()
+        || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env | FileFormat::Properties));
     let is_export = if head.is_empty() { !is_named } else { first.windows(10).any(|word| word == b"kvd_export") };
-    let is_env = form.format.or(named) == Some(FileFormat::Env) && !first.starts_with(b"{");
-    if is_export && !is_env && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
+    let has_assignments =
+        matches!(form.format.or(named), Some(FileFormat::Env | FileFormat::Properties)) && !first.starts_with(b"{");
+    if is_export && !has_assignments && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
         let (mark, bytes) = ALL_DATABASES;
         if database.is_some() && head.windows(mark.len()).take(bytes).any(|word| word == mark) {
             return Err(Failure::usage(format!(
@@ -109,7 +111,19 @@ pub(crate) fn open_import(
     let of_lines = match format {
         FileFormat::Env => {
             text.read_to_end(&mut head).map_err(read_error)?;
-            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
+            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(
+                env(file, &head, form, files)?.into_iter().map(Ok),
+            ))));
+        }
+        FileFormat::Properties => {
+            text.read_to_end(&mut head).map_err(read_error)?;
+            let items = java_properties::items(file, &head, files)?;
+            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
+        }
+        FileFormat::Consul | FileFormat::Wrangler => {
+            text.read_to_end(&mut head).map_err(read_error)?;
+            let items = Dump::List(Some(format)).items(file, &head, partial, files)?;
+            return Ok(ImportSource::Pairs(ExportEncoder::new(items)));
         }
         FileFormat::Cbor | FileFormat::Json => {
             if format == FileFormat::Json && (head.len() as u64) < OBJECT_BYTES_MAX {

@@ -99,6 +99,7 @@ pub(crate) fn format_by_name(path: &[u8]) -> Option<FileFormat> {
         "csv" => Some(FileFormat::Csv),
         "json" => Some(FileFormat::Json),
         "jsonl" | "ndjson" => Some(FileFormat::Ndjson),
+        "properties" => Some(FileFormat::Properties),
         "env" | "envrc" => Some(FileFormat::Env),
         _ => file_name.starts_with(".env.").then_some(FileFormat::Env),
     }

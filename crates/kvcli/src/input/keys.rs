@@ -7,7 +7,7 @@ use kvd_client::{Key, ListOptions};
 use kvd_types::LIST_ITEMS_MAX;
 use kvd_types::text::lines;
 
-use super::{Files, base64, key, name};
+use super::{Files, base64, commas, key, name};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Keys, List};
 use crate::syntax;
@@ -16,6 +16,10 @@ use crate::words::{ArgKind, Word};
 /// Returns the keys from the arguments, followed by the keys from the file.
 pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
     let mut keys = of_words(&arguments.words.0)?;
+    for word in arguments.words.0.iter().filter(|word| word.form == ArgKind::Keys) {
+        files.doubts.extend(commas::doubt_about_keys(&word.text)?);
+    }
+
     if let Some(path) = &arguments.keys_from {
         let path = path.as_os_str().as_bytes();
         keys.extend(if arguments.null {

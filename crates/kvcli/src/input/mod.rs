@@ -1,11 +1,13 @@
 //! Parses arguments, files and standard input into validated keys and pairs before any request is sent.
 
+mod commas;
 mod csv;
 mod detect;
 mod dumps;
 mod file;
 mod import;
 mod item;
+mod java_properties;
 mod json;
 mod keys;
 mod members;

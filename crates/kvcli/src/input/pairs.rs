@@ -10,7 +10,7 @@ use kvd_types::Ttl;
 
 use super::file::{self, FileOptions};
 use super::item::Item;
-use super::{Files, base64, key, name, shell_quote};
+use super::{Files, base64, commas, key, name, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags;
@@ -125,10 +125,11 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
 /// Parses a list such as `a=1,b=2`, and adds a note for each value that is probably not what the user means.
 fn of_list(argument: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
     let pairs = syntax::pairs(argument)?;
-    let typed_values = syntax::typed_values(argument)?;
+    let typed_pairs = syntax::typed_pairs(argument)?;
+    files.doubts.extend(commas::doubt_about_pairs(argument)?);
 
     let mut items = Vec::new();
-    for ((key, value), typed) in pairs.into_iter().zip(typed_values) {
+    for ((key, value), (_, typed)) in pairs.into_iter().zip(typed_pairs) {
         if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
             let value = name(&value);
             let path = shell_quote(path);

@@ -86,8 +86,13 @@ fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> 
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
         // A multi-line command is reported at its first line.
         number = if words.is_open() { number } else { index + 1 };
+        let earlier_doubts = files.doubts.len();
         let command = words.line(line).and_then(|words| script.with(number, words, files));
         script = command.map_err(|failure| failure.at(&location(number)))?;
+
+        for doubt in &mut files.doubts[earlier_doubts..] {
+            *doubt = format!("{}: {doubt}", location(number));
+        }
     }
     words.end().map_err(|failure| failure.at(&location(number)))?;
 

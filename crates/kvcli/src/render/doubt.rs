@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 use std::io::{self, BufRead as _, IsTerminal as _};
+use std::path::Path;
 
 use super::Output;
 use crate::exit::Failure;
@@ -14,6 +15,12 @@ pub(crate) enum Consequence {
     /// The command changes no data, or the user has confirmed it with `--yes`.
     Harmless,
     ChangesData,
+}
+
+impl Consequence {
+    pub(crate) fn harmless_if(is_harmless: bool) -> Consequence {
+        if is_harmless { Consequence::Harmless } else { Consequence::ChangesData }
+    }
 }
 
 impl Output {
@@ -34,6 +41,13 @@ impl Output {
             return Err(Failure::usage("nothing was changed"));
         }
         Ok(())
+    }
+
+    /// Applies the rule to an output directory named `-`, which the user probably means as standard output.
+    pub(crate) fn doubt_directory(&mut self, directory: &Path) -> Result<(), Failure> {
+        let warning =
+            "this command cannot write to standard output, so `-` names a directory; to confirm that, write ./-";
+        self.doubt((directory.as_os_str() == "-").then_some(warning), Consequence::ChangesData)
     }
 
     /// Asks a question, and returns whether the answer on standard input is yes.

@@ -20,7 +20,7 @@ use crate::escape::{escape, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::flags::Diff;
 use crate::input::{self, FileOptions, Files, Partial, Record};
-use crate::render::{self, Output, json_field};
+use crate::render::{self, Consequence, Output, json_field};
 
 /// The most memory for the keys of a file, and what a key needs besides its name and its summary.
 const FILE_BYTES_MAX: usize = 1 << 30;
@@ -54,6 +54,7 @@ pub(super) fn diff(
             let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
             let file = ImportFile::open(path, form, None, &Partial::new(true), files)?;
             output.notes(files)?;
+            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
             of_file(file, &prefix, database, output)?
         }
         None => of_prefix(&client, &other_prefix)?,

@@ -88,9 +88,9 @@ pub(super) fn export(
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
     let text = format(sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
         .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
-    match &arguments.file {
+    match arguments.file() {
         Some(path) => {
-            into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?;
+            into_file(output, path, |file| Ok(file.write_all(text.as_bytes())?))?;
             report_file(output, path, prefix, reader.items() == 0)?;
         }
         None => output.out.write_all(text.as_bytes())?,

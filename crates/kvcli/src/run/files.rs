@@ -1,6 +1,5 @@
 //! The `export` command, and the progress bars of transfers.
 
-use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -10,7 +9,7 @@ use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
 use kvd_client::blocking::Exported;
 use kvd_client::{Error, ExportOptions, StatsAnswer};
-use kvd_files::{AtomicFile, expand};
+use kvd_files::{OutputFile, Readers, expand};
 use kvd_rest::body::Format;
 use kvd_rest::database::Selection;
 use kvd_rest::import::{END_BYTES, items_at_end};
@@ -44,7 +43,7 @@ pub(super) fn export(
     }
     let client = connection.require_no_tx("an export")?;
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
-    let is_shown = arguments.file.is_none() && io::stdout().is_terminal();
+    let is_shown = arguments.file().is_none() && io::stdout().is_terminal();
     if format == Format::Cbor && is_shown {
         return Err(
             Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output")
@@ -74,14 +73,14 @@ pub(super) fn export(
         let lines = || piece.iter().filter(|byte| **byte == b'\n').count() as u64;
         progress.inc(if is_counted_in_lines { lines() } else { piece.len() as u64 });
     };
-    match &arguments.file {
-        Some(path) => into_file(path, |file| copy(pieces, file, on_piece))?,
+    match arguments.file() {
+        Some(path) => into_file(output, path, |file| copy(pieces, file, on_piece))?,
         None => copy(pieces, &mut output.out, on_piece)?,
     }
     progress.finish_and_clear();
 
     let is_empty = items_at_end(format, &last) == Some(0);
-    match &arguments.file {
+    match arguments.file() {
         Some(path) => report_file(output, path, &prefix, is_empty)?,
         None if is_empty && !prefix.is_empty() => return Err(empty_export(&prefix, arguments)),
         None => {}
@@ -114,7 +113,7 @@ pub(super) fn empty_export(prefix: &[u8], arguments: &Export) -> Failure {
         if arguments.format == ExportFormat::Env { ", so nothing was written" } else { ": the export is empty" };
     let error = anyhow::anyhow!("no key starts with `{}`{result}", escape(prefix));
 
-    let file_advice = arguments.file.is_none().then_some("to name the output file, use -f FILE");
+    let file_advice = arguments.file().is_none().then_some("to name the output file, use -f FILE");
     let hint = selection::pattern_advice(prefix).or(file_advice).map(str::to_owned);
     Failure { hint, ..Failure::new(Exit::Missing, error) }
 }
@@ -152,7 +151,7 @@ pub(super) fn warn_of_other_databases(output: &mut Output, database: u8, others:
 
 /// Explains how to get the format that the file name or `-o` suggests, if that format is not NDJSON.
 fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
-    let extension = arguments.file.as_ref().and_then(|path| path.extension()).map(|text| text.to_ascii_lowercase());
+    let extension = arguments.file().and_then(|path| path.extension()).map(|text| text.to_ascii_lowercase());
     match extension.as_ref().and_then(|extension| extension.to_str()) {
         Some("resp") => return Some("to write Redis commands, add --format resp"),
         Some("rdb" | "aof") => return Some(TO_REDIS),
@@ -160,10 +159,10 @@ fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
         _ => {}
     }
 
-    let named = arguments.file.as_ref().and_then(|path| format_by_name(path.as_os_str().as_bytes()));
+    let named = arguments.file().and_then(|path| format_by_name(path.as_os_str().as_bytes()));
     match (named, view) {
         (Some(FileFormat::Env), _) => Some("to write a .env file, add --format env"),
-        (Some(FileFormat::Csv | FileFormat::Tsv), _) | (_, View::Tsv | View::Table) => {
+        (Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Properties), _) | (_, View::Tsv | View::Table) => {
             Some("for a tab-separated table, use `kvcli get --prefix PREFIX -o tsv`")
         }
         _ => None,
@@ -197,6 +196,7 @@ pub(super) fn export_interrupted(error: Error) -> Failure {
 
 /// Writes a file atomically. An existing file is unchanged until the new file is complete.
 pub(super) fn into_file<T>(
+    output: &mut Output,
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -205,16 +205,11 @@ pub(super) fn into_file<T>(
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
     };
 
-    // Resolve symbolic links, so that the target is replaced and the link remains.
-    let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
-    if fs::metadata(&target).is_ok_and(|existing| !existing.is_file()) {
-        // A pipe or device cannot be replaced by a rename, so write to it directly.
-        return write(&mut File::options().write(true).open(&target).map_err(failed)?);
+    let mut file = OutputFile::create(&path, Readers::Default).map_err(failed)?;
+    let result = write(&mut file)?;
+    if let Some(warning) = file.finish().map_err(failed)? {
+        output.warn(warning)?;
     }
-
-    let mut draft = AtomicFile::new(&target).map_err(failed)?;
-    let result = write(&mut draft)?;
-    draft.replace().map_err(failed)?;
     Ok(result)
 }
 

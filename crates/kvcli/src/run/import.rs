@@ -25,7 +25,7 @@ use crate::input::{
     self, FileOptions, Files, ImportSource, ParseErrorSlot, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader,
     open_import,
 };
-use crate::render::Output;
+use crate::render::{Consequence, Output};
 
 /// A file of any supported format, which is read as an export.
 pub(super) struct ImportFile {
@@ -182,6 +182,7 @@ pub(super) fn import(
     let partial = Partial::new(arguments.allow_partial);
     let file = ImportFile::open(&arguments.file, form, arguments.database, &partial, files)?.add_prefix(prefix)?;
     output.notes(files)?;
+    output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
     if arguments.dry_run {
         return dry_run(file, arguments, output);
     }

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_client::blocking::Client;
-use kvd_files::{AtomicFile, expand, make_dir};
+use kvd_files::{OutputFile, Readers, expand, make_dir};
 use kvd_rest::database::Selection;
 use kvd_types::Database;
+use tempfile::NamedTempFile;
 
 use super::server::whoami_line;
 use crate::address;
@@ -17,9 +18,6 @@ use crate::flags::{Global, Login};
 use crate::profile::{self, DEFAULT, Profile};
 use crate::render::Output;
 use crate::urls;
-
-/// The file mode for saved credentials, which only the owner may read.
-const SECRET_MODE: u32 = 0o600;
 
 pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Result<Exit, Failure> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
@@ -31,7 +29,18 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let directory = address::config_directory(variable)
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
 
-    let file = |path: &Option<PathBuf>| path.as_deref().map(expand).transpose();
+    let is_stdin = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| path.as_os_str() == "-");
+    if is_stdin(&login.cacert) && login.cert.is_none() && !io::stdin().is_terminal() {
+        return Err(Failure::usage("standard input cannot hold both the CA certificate and the token")
+            .hint("pass a file name to --cacert"));
+    }
+    let spool = [&login.cacert, &login.cert, &login.key].into_iter().any(is_stdin).then(spool_stdin).transpose();
+    let spool = spool.context("cannot read standard input").map_err(|error| Failure::new(Exit::BadFile, error))?;
+
+    let file = |path: &Option<PathBuf>| match &spool {
+        Some(spool) if is_stdin(path) => Ok(Some(spool.path().to_owned())),
+        _ => path.as_deref().map(expand).transpose(),
+    };
     let single_database = |selection: Selection| {
         selection.one().ok_or_else(|| {
             Failure::usage(
@@ -59,9 +68,11 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let whoami = Client::new(builder.build()?)?.whoami_details()?;
 
     // Copy the certificate files next to the profile, because the originals may be temporary.
-    let keep = |extension: &str, bytes: &[u8]| {
+    let mut warnings = Vec::new();
+    let mut keep = |extension: &str, bytes: &[u8]| {
         let name = format!("{name}.{extension}");
-        keep(&directory.join(&name), bytes).map(|()| Some(PathBuf::from(name)))
+        warnings.extend(keep(&directory.join(&name), bytes)?);
+        Ok::<_, Failure>(Some(PathBuf::from(name)))
     };
     for (path, extension) in
         [(&mut profile.cacert, "ca.pem"), (&mut profile.cert, "cert.pem"), (&mut profile.key, "key.pem")]
@@ -76,7 +87,10 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     }
 
     let file = directory.join("cli.toml");
-    profile::write(&file, &name, &profile)?;
+    warnings.extend(profile::write(&file, &name, &profile)?);
+    for warning in warnings {
+        output.warn(warning)?;
+    }
     let saved = profile::named(&file, &name)?;
 
     // The environment or a kvd.toml may take precedence over the saved profile.
@@ -125,12 +139,19 @@ fn first_line() -> io::Result<String> {
     String::from_utf8(text).map_err(io::Error::other)
 }
 
-fn keep(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+/// Copies standard input to a temporary file, because a certificate is read once to connect and again to save it.
+fn spool_stdin() -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new()?;
+    io::copy(&mut io::stdin(), &mut file)?;
+    Ok(file)
+}
+
+fn keep(path: &Path, bytes: &[u8]) -> Result<Option<String>, Failure> {
     let write = || {
         make_dir(path.parent().unwrap_or(Path::new("")), 0o700)?;
-        let mut draft = AtomicFile::with_mode(path, SECRET_MODE)?;
+        let mut draft = OutputFile::create(path, Readers::Owner)?;
         draft.write_all(bytes)?;
-        draft.replace()
+        draft.finish()
     };
     let written = write().with_context(|| format!("cannot write {}", path.display()));
     written.map_err(|error| Failure::new(Exit::BadFile, error))

@@ -126,13 +126,13 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Get(arguments) => {
             let keys = input::keys(&arguments.keys, files)?;
+            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
             read::get(&connect()?, output, &keys, arguments.rev)?
         }
         Command::Set(arguments) => {
             let sets = input::pairs(arguments, files)?;
             output.notes(files)?;
-            let consequence = if arguments.dry_run { Consequence::Harmless } else { Consequence::ChangesData };
-            output.doubt(files.doubts.drain(..), consequence)?;
+            output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
             match arguments {
                 _ if arguments.dry_run => write::dry_run(output, sets)?,
                 _ if arguments.get => write::set_and_get(&connect()?, output, sets)?,
@@ -187,6 +187,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Exists(arguments) => {
             let keys = input::keys(arguments, files)?;
+            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
             read::exists(&connect()?, output, keys)?
         }
         Command::Incr(arguments) => {
@@ -242,6 +243,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Txn(arguments) => {
             let script = input::script(&arguments.file, files)?;
             output.notes(files)?;
+            output.doubt(files.doubts.drain(..), Consequence::ChangesData)?;
             transact::txn(&connect()?, output, &script)?
         }
         Command::Tx { command: Tx::Begin { read_only } } => {
@@ -288,7 +290,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             output.out.write_all(&script)?;
             Exit::Ok
         }
-        Command::Man { directory } => manual(directory)?,
+        Command::Man { directory } => {
+            output.doubt_directory(directory)?;
+            manual(directory)?
+        }
         Command::Export(arguments) if arguments.format == ExportFormat::Resp => {
             resp_export::export(connect, output, arguments, cli.global.db.is_some())?
         }

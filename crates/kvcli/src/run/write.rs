@@ -14,7 +14,7 @@ use crate::escape::escape;
 use crate::exit::{Exit, Failure, exceeded_items_max};
 use crate::flags;
 use crate::input::{self, Files, shell_quote};
-use crate::render::{self, Output, View};
+use crate::render::{self, Consequence, Output, View};
 
 /// The time of a deletion comes from the client's clock, and a node has only some partitions.
 const ON_NODES: &str = "each node (import every node's file; --list shows the exact time if the clocks differ)";
@@ -120,11 +120,13 @@ pub(super) fn delete(
 ) -> Result<Exit, Failure> {
     if arguments.prefix.is_none() && !arguments.all {
         let keys = input::keys(&arguments.keys, files)?;
-        let connection = connect()?;
         if !arguments.dry_run {
-            return delete_keys(&connection, output, keys, arguments.require);
+            output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.yes))?;
+            return delete_keys(&connect()?, output, keys, arguments.require);
         }
 
+        // A dry run prints the keys, so it needs no warning about how they were separated.
+        let connection = connect()?;
         let exit = selection::dry_run_keys(&connection, output, &keys)?;
         return Ok(if arguments.require { exit } else { Exit::Ok });
     }

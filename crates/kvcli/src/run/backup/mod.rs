@@ -41,6 +41,7 @@ pub(super) fn run(
 
     match command {
         BackupCommand::Create { location, no_tokens } => {
+            output.doubt_directory(location)?;
             create::create(&open(location)?, &client(&connect()?)?, output, global.read, !no_tokens)
         }
         BackupCommand::List { location } => catalog::list(&open(location)?, output),

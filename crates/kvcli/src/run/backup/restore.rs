@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, Cursor, Read};
+use std::io::{self, Cursor, Read, Write as _};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
@@ -209,6 +209,12 @@ fn prepare(
     }
 
     if let Some((tokens, path)) = tokens.zip(arguments.tokens_file.as_ref()) {
+        if path.as_os_str() == "-" {
+            output.out.write_all(tokens.toml.as_bytes())?;
+            output.out.flush()?;
+            return Ok(Some(changes));
+        }
+
         tokens.save(path)?;
         let advice = "name that file in the server's setting security.tokens, and restart the server";
         output.note(format_args!("saved the tokens in {}; to use them, {advice}", path.display()))?;

@@ -46,7 +46,7 @@ pub(super) fn export(
     arguments: &Export,
     has_db_flag: bool,
 ) -> Result<Exit, Failure> {
-    if arguments.file.is_none() && io::stdout().is_terminal() {
+    if arguments.file().is_none() && io::stdout().is_terminal() {
         return Err(Failure::usage("cannot write binary Redis commands to a terminal")
             .hint("pipe the output into `redis-cli --pipe`, or use -f FILE"));
     }
@@ -58,14 +58,14 @@ pub(super) fn export(
             let _ = encode::command(destination, &FAILURE_COMMAND).and_then(|()| destination.flush());
         })
     };
-    let summary = match &arguments.file {
-        Some(path) => into_file(path, write),
+    let summary = match arguments.file() {
+        Some(path) => into_file(output, path, write),
         None => write(&mut output.out),
     };
     progress.finish_and_clear();
     let Summary { prefix, revision, keys, content_types, database, other_databases, libraries_warning } = summary?;
 
-    if let Some(path) = &arguments.file {
+    if let Some(path) = arguments.file() {
         report_file(output, path, &prefix, keys == 0)?;
     }
     if output.view.is_human_readable() {
@@ -118,7 +118,7 @@ fn write_commands(
     }
 
     let keys = decoder.finish().map_err(unreadable)?;
-    if keys == 0 && !prefix.is_empty() && arguments.file.is_none() {
+    if keys == 0 && !prefix.is_empty() && arguments.file().is_none() {
         return Err(empty_export(&prefix, arguments));
     }
 

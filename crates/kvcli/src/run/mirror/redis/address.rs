@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::env;
 use std::fmt::{self, Display, Formatter};
 use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -199,8 +200,10 @@ fn host_and_port(authority: &str) -> Option<(&str, u16)> {
 
 fn tls_config(files: &SourceTls) -> Result<Arc<ClientConfig>, Failure> {
     let unusable = |error: kvd_tls::FileError| Failure::new(Exit::BadFile, error);
+    let readable =
+        |path: &Path| kvd_files::expand(if path.as_os_str() == "-" { Path::new("/dev/stdin") } else { path });
     let roots = match &files.source_cacert {
-        Some(path) => kvd_tls::read_roots(&kvd_files::expand(path)?).map_err(unusable)?.0,
+        Some(path) => kvd_tls::read_roots(&readable(path)?).map_err(unusable)?.0,
         None => {
             let mut roots = RootCertStore::empty();
             // Skip system certificates that cannot be loaded or parsed.
@@ -216,7 +219,7 @@ fn tls_config(files: &SourceTls) -> Result<Arc<ClientConfig>, Failure> {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
 
-    let identity = kvd_tls::Identity::read(&kvd_files::expand(certificate)?, &kvd_files::expand(key)?, &provider);
+    let identity = kvd_tls::Identity::read(&readable(certificate)?, &readable(key)?, &provider);
     let resolver = SingleCertAndKey::from(identity.map_err(unusable)?.certified_key);
     Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(resolver))))
 }

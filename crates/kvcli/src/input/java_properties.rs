@@ -1,0 +1,106 @@
+//! Reads `.properties` files by the rules of Java's `Properties.load`.
+//!
+//! The `java-properties` crate is not used, because it rejects escaped surrogate pairs, which Java writes for every emoji.
+
+use std::collections::HashMap;
+
+use kvd_client::Set;
+
+use super::item::{Item, bad};
+use super::{Files, key};
+use crate::escape::escape;
+use crate::exit::Failure;
+
+const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
+const SEPARATORS: [char; 2] = ['=', ':'];
+
+/// Returns the pairs of a file. If a key is repeated, only its last value is kept.
+pub(super) fn items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
+    // Java's resource bundles have the same fallback.
+    let text = String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| {
+        files.notes.push(format!("{file}: the file is not UTF-8, so it is read as ISO-8859-1"));
+        bytes.iter().copied().map(char::from).collect()
+    });
+
+    let mut items = Vec::new();
+    let mut positions = HashMap::new();
+    for (number, line) in logical_lines(&text) {
+        let location = format!("{file}:{number}");
+        let (name, value) = split(&line);
+        let name = unescape(name).map_err(|reason| bad(&location, reason))?;
+        let value = unescape(value).map_err(|reason| bad(&location, reason))?;
+
+        let set = Set::new(key(name.clone()).map_err(|failure| failure.at(&location))?, value);
+        let position = *positions.entry(name).or_insert(items.len());
+        if position == items.len() {
+            items.push(Item { set, location: Some(location) });
+        } else {
+            files.notes.push(format!("{location}: this replaces an earlier value of `{}`", escape(set.key.as_bytes())));
+            items[position] = Item { set, location: Some(location) };
+        }
+    }
+    Ok(items)
+}
+
+/// Joins continued lines, and drops comments and blank lines. Each result has the number of its first line.
+fn logical_lines(text: &str) -> Vec<(usize, String)> {
+    let text = text.replace("\r\n", "\n");
+    let mut lines = (1..).zip(text.split(['\n', '\r']).map(|line| line.trim_start_matches(BLANKS)));
+
+    let mut logical = Vec::new();
+    while let Some((number, first)) = lines.next() {
+        if first.is_empty() || first == "\\" || first.starts_with(['#', '!']) {
+            continue;
+        }
+
+        let mut line = first.to_owned();
+        while line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
+            line.pop();
+            line.extend(lines.next().map(|(_, continuation)| continuation));
+        }
+        logical.push((number, line));
+    }
+    logical
+}
+
+/// Splits a logical line at the first unescaped separator or blank.
+fn split(line: &str) -> (&str, &str) {
+    let mut is_escaped = false;
+    let end = line.find(|c: char| {
+        let is_end = !is_escaped && (SEPARATORS.contains(&c) || BLANKS.contains(&c));
+        is_escaped = c == '\\' && !is_escaped;
+        is_end
+    });
+
+    let (name, rest) = line.split_at(end.unwrap_or(line.len()));
+    let rest = rest.trim_start_matches(BLANKS);
+    (name, rest.strip_prefix(SEPARATORS).unwrap_or(rest).trim_start_matches(BLANKS))
+}
+
+/// Decodes the escapes of a key or a value. The error never includes the text, which may be a secret.
+fn unescape(text: &str) -> Result<Vec<u8>, &'static str> {
+    let mut units = Vec::new();
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        let escaped = if c == '\\' { chars.next() } else { None };
+        let decoded = match escaped {
+            None => c,
+            Some('t') => '\t',
+            Some('n') => '\n',
+            Some('r') => '\r',
+            Some('f') => '\x0c',
+            Some('u') => {
+                let unit = (0..4).try_fold(0, |unit: u16, _| Some(unit * 16 + chars.next()?.to_digit(16)? as u16));
+                units.push(unit.ok_or(r"expected four hexadecimal digits after \u; write \\ for a backslash")?);
+                continue;
+            }
+            Some(literal) => literal,
+        };
+        units.extend_from_slice(decoded.encode_utf16(&mut [0; 2]));
+    }
+
+    let decoded = String::from_utf16(&units);
+    decoded
+        .map(String::into_bytes)
+        .map_err(|_| r"found half of a surrogate pair, such as \ud83d; complete or remove it")
+}

@@ -1,0 +1,174 @@
+//! Tests that kvcli reads files and arguments as the user means them, or warns that it may not have.
+
+use kvd_testkit::Server;
+
+use crate::user::User;
+
+const MONGODB: &str = "url=mongodb://db1:27017,db2:27017/app?replicaSet=rs0";
+
+fn start() -> (Server, User) {
+    let server = Server::start();
+    let user = User::at(server.url());
+    (server, user)
+}
+
+fn write(user: &User, name: &str, bytes: &[u8]) {
+    let escaped: String = bytes.iter().map(|byte| format!("\\{byte:03o}")).collect();
+    user.ok(&format!("printf '{escaped}' > {name}"));
+}
+
+/// Returns all pairs as TSV, and deletes them.
+fn take_pairs(user: &User) -> String {
+    user.ok("kvcli get --prefix '' -o tsv -q && kvcli delete --all --yes -q")
+}
+
+#[test]
+fn commas_that_look_like_part_of_a_value_cause_a_warning() {
+    let (_server, user) = start();
+
+    for pair in [
+        MONGODB,
+        "url=redis://a:1,b:2/db=3",
+        "brokers=a:9092,b:9092/acks=1",
+        "language=en-US,en;q=0.9",
+        "options=-Xmx1g,-Dmode=fast",
+        "sql=select a,b from t where c=1",
+        "call=f(a,b=1)",
+        "image=data:image/png;base64,aGk=",
+        "secrets=YQ,Yg==",
+    ] {
+        let printed = user.ok(&format!("kvcli set -q '{pair}'"));
+        assert!(printed.starts_with("warning: ") && printed.contains("-f KEY=VALUE"), "{pair}: {printed}");
+        assert_eq!(take_pairs(&user).lines().count(), 2, "{pair}");
+
+        assert_eq!(user.ok(&format!("kvcli set -q -f '{pair}'")), "");
+        assert_eq!(take_pairs(&user), format!("{}\n", pair.replacen('=', "\t", 1)));
+    }
+
+    let printed = user.ok(&format!("printf '%s\\n' 'get a' 'set {MONGODB}' | kvcli txn"));
+    assert!(printed.contains("warning: standard input:2: a comma starts a new pair"), "{printed}");
+}
+
+#[test]
+fn ordinary_lists_are_silent() {
+    let (_server, user) = start();
+
+    for pairs in [
+        "key1=val,key2=123,key3=xyz",
+        "a=http://x/,b=http://y/?q=1",
+        "app/url=http://x,app/name=y",
+        "name=x,user:1=y,app/b=",
+        "k1=aGVsbA==,k2=d29ybGQ=",
+        "first name=Ada,last name=King",
+        r"url=http://h/?a\=1,b=2",
+    ] {
+        assert_eq!(user.ok(&format!("kvcli set -q '{pairs}'")), "", "{pairs}");
+    }
+    for keys in ["key1,key2,key3", "user:1,user:2", "1,2", "http://a/,http://b/", "id=1,id=2"] {
+        assert_eq!(user.ok(&format!("kvcli delete -q '{keys}'")), "", "{keys}");
+    }
+}
+
+#[test]
+fn commas_that_look_like_part_of_a_key_cause_a_warning() {
+    let (_server, user) = start();
+
+    for key in ["geo:51.5,7", "King, Ada", "page:http://h/?tags=a,b", "cn=ada,dc=example", "f(a,b)"] {
+        for (command, code) in [("get", 1), ("exists", 1), ("delete", 0)] {
+            let printed = user.run(&format!("kvcli {command} -q '{key}'"), code);
+            assert!(printed.contains("warning: a comma starts a new key"), "{command} {key}: {printed}");
+            assert!(!user.run(&format!("kvcli {command} -q -k '{key}'"), code).contains("warning"));
+        }
+    }
+}
+
+#[test]
+fn a_terminal_is_asked_before_doubtful_input_changes_data() {
+    let (_server, user) = start();
+    write(&user, "script", format!("set {MONGODB}").as_bytes());
+    write(&user, "list.json", br#"[{"key":"a","value":"a3Zk"}]"#);
+    user.ok("kvcli set 7=kept");
+
+    for arguments in
+        [&format!("set '{MONGODB}'"), "delete geo:51.5,7", "txn script", "import list.json", "backup create -"]
+    {
+        let mut terminal = user.on_terminal(&format!("kvcli {arguments}"));
+        terminal.wait_for("continue?");
+        terminal.type_in("n\n");
+        assert_eq!(terminal.finish().0.code(), Some(2), "{arguments}");
+    }
+    assert_eq!(take_pairs(&user), "7\tkept\n");
+}
+
+#[test]
+fn properties_are_read_as_java_reads_them() {
+    let (_server, user) = start();
+    let utf16: Vec<u8> = "\u{feff}a=é\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+    for (bytes, expected) in [
+        (&b"a=1\nb : 2\n  c 3\nd\ne = = 5\nf:x=y"[..], "a\t1\nb\t2\nc\t3\nd\t\ne\t= 5\nf\tx=y\n"),
+        (b"! one\\\na=1 # two \n # three\n", "a\t1 # two \n"),
+        (b"a=1,\\\r\n   #2,\\\r\n\r\nb=\\\\\rc=3\\", "a\t1,#2,\nb\t\\\\\nc\t3\n"),
+        (br"a\ b\:c\=d=\ http\://x\t\n\q", "a b:c=d\t http://x\\t\\nq\n"),
+        (b"a=\\u00e9\\ud83d\\\n\\uDE00", "a\té😀\n"),
+        (b"a=\"1\"\nb='2\nexport c=$3", "a\t\"1\"\nb\t'2\nexport\tc=$3\n"),
+        (b"a=1\nb=2\na=3", "a\t3\nb\t2\n"),
+        (b"\xa7=caf\xe9", "§\tcafé\n"),
+        (b"[section]\nkvd_export=1", "[section]\t\nkvd_export\t1\n"),
+        ("\u{feff}a=é".as_bytes(), "a\té\n"),
+        (&utf16, "a\té\n"),
+    ] {
+        write(&user, "app.properties", bytes);
+        for command in ["import app.properties", "set --from app.properties", "import - --format properties"] {
+            user.ok(&format!("kvcli {command} < app.properties && kvcli diff '' -f app.properties"));
+            assert_eq!(take_pairs(&user), expected, "{command}");
+        }
+    }
+
+    for (bytes, reason) in
+        [(&b"a=1\nb=C:\\users"[..], "four hexadecimal digits"), (b"a=1\nb=\\ud83d", "surrogate pair")]
+    {
+        write(&user, "app.properties", bytes);
+        let printed = user.run("kvcli import app.properties", 8);
+        assert!(printed.contains("app.properties:2: ") && printed.contains(reason), "{printed}");
+    }
+    assert_eq!(user.ok("kvcli list -q"), "");
+}
+
+#[test]
+fn properties_without_their_extension_are_not_misread_silently() {
+    let (_server, user) = start();
+
+    write(&user, "settings", br"db.url=jdbc\:h2");
+    assert!(user.ok("kvcli import -q - < settings").contains("--format properties"));
+    assert_eq!(take_pairs(&user), "db.url\tjdbc\\\\:h2\n");
+    assert_eq!(user.ok("kvcli import -q settings --format env && cp settings .env && kvcli import -q .env"), "");
+
+    write(&user, "settings", b"db.port=1\n! comment\n");
+    assert!(user.run("kvcli import settings", 8).contains("--format properties"));
+    write(&user, "settings", b"db.port=1\n");
+    assert_eq!(user.ok("kvcli import -q settings"), "");
+}
+
+#[test]
+fn consul_values_are_not_stored_as_base64_silently() {
+    let (_server, user) = start();
+
+    write(&user, "list.json", br#"[{"key":"a","value":"a3Zk"}]"#);
+    assert!(user.ok("kvcli import -q list.json").contains("--format consul"));
+    assert_eq!(take_pairs(&user), "a\ta3Zk\n");
+
+    for (text, arguments, expected) in [
+        (r#"[{"key":"a","value":"a3Zk"}]"#, "import --format consul", "a\tkvd\n"),
+        (r#"[{"key":"a","value":"a3Zk"}]"#, "set --format consul --from", "a\tkvd\n"),
+        (r#"[{"Key":"a","Value":"a3Zk"}]"#, "import --format consul", "a\tkvd\n"),
+        (r#"[{"key":"a","value":"a3Zk"}]"#, "import --format wrangler", "a\ta3Zk\n"),
+        (r#"[{"key":"a","value":"a3Zk","base64":false}]"#, "import", "a\ta3Zk\n"),
+        (r#"[{"key":"a","value":"true"}]"#, "import", "a\ttrue\n"),
+        (r#"[{"key":"a","value":"a3Zk"},{"key":"b","value":"MQ==","flags":0}]"#, "import", "a\tkvd\nb\t1\n"),
+    ] {
+        write(&user, "list.json", text.as_bytes());
+        assert_eq!(user.ok(&format!("kvcli {arguments} list.json -q")), "", "{text}");
+        assert_eq!(take_pairs(&user), expected, "{text}");
+    }
+}
