@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvd_client::{Client, Condition, Delete, Error, Key, ListOptions, Set, Txn};
+use kvd_client::{Client, Condition, Delete, Error, Key, ListOptions, Set, Txn, TypedWatched};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
@@ -57,6 +57,14 @@ async fn main() -> anyhow::Result<()> {
         })
         .await?;
     println!("the two values have {total} digits in total");
+
+    // Read the current keys, and then every later change.
+    let mut watch = client.watch_with_initial("tour/").await?;
+    client.set("tour/later", "hello").await?;
+    while let TypedWatched::Initial(initial) = watch.next().await? {
+        println!("{:?} is {:?}", initial.key, initial.value);
+    }
+    println!("the first change is {:?}", watch.next().await?);
 
     // List all keys with a prefix, page by page, then delete them in one request.
     let mut pages = client.pages(ListOptions::of_prefix("tour/"));

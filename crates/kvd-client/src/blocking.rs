@@ -9,6 +9,7 @@ mod collections;
 mod functions;
 mod queue;
 mod redis;
+mod streams;
 mod tokens;
 
 use std::future::poll_fn;
@@ -36,8 +37,7 @@ use tokio::time::MissedTickBehavior;
 use crate::retry::{Attempts, Policy};
 use crate::tx::Conclusion;
 use crate::{
-    Deleted, Error, ExportOptions, Import, ImportAnswer, ListOptions, Reads, RevisionLog, Txn, Value, WatchOptions,
-    Watched, Written,
+    Deleted, Error, ExportOptions, Import, ImportAnswer, ListOptions, Reads, RevisionLog, Txn, Value, Written,
 };
 
 /// A blocking kvd client. Do not use it inside an async runtime; use [`crate::Client`] there.
@@ -304,13 +304,6 @@ impl Client {
                 return outcome;
             }
         }
-    }
-
-    /// Returns an endless iterator over changes to keys. After an error, the next call tries to resume the watch. See
-    /// [`crate::Client::watch`].
-    pub fn watch(&self, options: WatchOptions) -> impl Iterator<Item = Result<Watched, Error>> {
-        let mut watch = self.client.watch(options);
-        std::iter::from_fn(move || Some(self.read(watch.next())))
     }
 
     /// See [`crate::Client::export`].

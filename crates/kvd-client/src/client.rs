@@ -22,6 +22,7 @@ use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
 use crate::answer::{self, ResponseError};
 use crate::error::Cause;
 use crate::members::Members;
+use crate::opening::Openings;
 use crate::request::{self, OneKey};
 use crate::scope::Scope;
 use crate::transport::{Incoming, Outgoing, Upload};
@@ -44,11 +45,13 @@ pub struct Client {
     revisions: Option<RevisionLog>,
     /// The value of the `Kvd-Writer` header, if the caller chose one.
     pub(crate) writer: Option<HeaderValue>,
+    pub(crate) openings: Openings,
 }
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
-        Client { members, scope: None, reads: None, selection: None, revisions: None, writer: None }
+        let openings = Openings::default();
+        Client { members, scope: None, reads: None, selection: None, revisions: None, writer: None, openings }
     }
 
     /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the
@@ -316,6 +319,7 @@ impl Client {
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
+        self.openings.wait().await;
         let (at, answer) = self.members.send(outgoing).await?;
         read(answer).map_err(|error| self.error(at, is_write, error))
     }
@@ -329,6 +333,7 @@ impl Client {
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
+        self.openings.wait().await;
 
         // The body can be sent only once, so it has to go to a server that is ready now.
         self.members.probe_again();
@@ -344,6 +349,7 @@ impl Client {
             None => outgoing,
         };
         self.complete_query(&mut outgoing);
+        self.openings.wait().await;
 
         let (at, answer) = self.members.open(outgoing).await?;
         match answer {

@@ -21,7 +21,7 @@ pub(crate) enum Content {
 }
 
 /// The request for a stream of commits, and the position that the stream has reached.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Cursor {
     content: Content,
     prefix: Vec<u8>,
@@ -70,11 +70,15 @@ impl Cursor {
         self.advance(id);
     }
 
+    /// Returns the revision at which the stream has started. With partitions, it is the highest of their revisions.
+    pub(crate) fn start(&self) -> Revision {
+        self.from.unwrap_or_default()
+    }
+
     fn start_at(&mut self, headers: &HeaderMap) {
+        self.from = answer::revision(headers).map(|revision| Revision(revision.0 + 1));
         if headers.contains_key(KVD_REVISIONS) {
             self.last_seen = Position::of_response(headers).map(|position| position.to_string());
-        } else {
-            self.from = answer::revision(headers).map(|revision| Revision(revision.0 + 1));
         }
     }
 

@@ -119,6 +119,16 @@ impl Exported {
         &self.other_databases
     }
 
+    /// Returns the error for a file that cannot be decoded.
+    pub(crate) fn not_understood(&self, reason: &str) -> Error {
+        self.client.not_understood(self.at, reason.to_owned())
+    }
+
+    /// Returns the error for a file that has no trailer.
+    pub(crate) fn cut_short(&self) -> Error {
+        self.client.lost(self.at, "the export has ended before its last record")
+    }
+
     /// Returns the next chunk of the file, or `None` at the end.
     ///
     /// # Errors

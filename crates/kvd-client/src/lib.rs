@@ -75,7 +75,8 @@
 //! | Run a one-shot transaction | [`transaction`](Client::transaction) with a [`Txn`] |
 //! | Run an interactive transaction | [`update`](Client::update) (read-write), [`view`](Client::view) (read-only) |
 //! | Select a database | [`database`](Client::database), or [`all_databases`](Client::all_databases) for backups |
-//! | Watch for changes | [`watch`](Client::watch) for strings, or [`watch_all_types`](Client::watch_all_types) |
+//! | Watch for changes | [`open_watch`](Client::open_watch), [`open_watch_all_types`](Client::open_watch_all_types) |
+//! | Read the current keys, and then their changes | [`watch_with_initial`](Client::watch_with_initial) |
 //! | List keys | [`pages`](Client::pages) |
 //! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
 //! | Use old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
@@ -129,8 +130,10 @@ mod database;
 mod error;
 mod files;
 mod functions;
+mod initial;
 mod members;
 mod modify;
+mod opening;
 mod position;
 mod probe;
 mod progress;
@@ -158,18 +161,19 @@ pub use bytes::Bytes;
 pub use changes::Changes;
 pub use client::{Client, Pages};
 pub use collections::{ChangeOptions, MemberOptions};
-pub use command::Command;
+pub use command::{Command, Transaction};
 pub use error::{Cause, Error};
 pub use files::{ExportOptions, Exported};
 pub use http::StatusCode;
+pub use initial::{InitialKey, InitialValue};
 pub use kvd_rest::activity::{PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry};
 pub use kvd_rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
-    ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
-    OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, Restrictions, SetItem, StatsAnswer,
-    TransactionAnswer, TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer, WatchCommit, WatchEvent,
-    WatchLagged, WhoamiAnswer, WhoamiDetails,
+    InvalidMessage, ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer,
+    MultiSetAnswer, NoBatchForm, OpResult, OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer,
+    Restrictions, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer,
+    WatchCommit, WatchEvent, WatchLagged, WatchStats, WhoamiAnswer, WhoamiDetails,
 };
 pub use kvd_rest::clients::{ClientEntry, ClientsAnswer};
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
@@ -181,8 +185,9 @@ pub use kvd_rest::redis::{Delivery, RedisReply};
 pub use kvd_rest::transaction::Mode;
 pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{
-    Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
-    Revision, Rule, Set, Ttl, UnknownDatabase,
+    Check, Condition, ContentType, Cursor, Database, Databases, Delete, Epoch, Etag, ExpiryCondition, HistoryItem,
+    InvalidContentType, Key, KeyTooLong, List, ListSorted, ListValues, Modify, OnFailure, Reason, Revision, Rollback,
+    Rule, Set, Transfer, Ttl, UnknownDatabase,
 };
 pub use position::Position;
 pub use queue::PopOptions;

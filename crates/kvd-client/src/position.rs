@@ -5,6 +5,7 @@ use std::fmt;
 use http::HeaderMap;
 use kvd_rest::partitions::KVD_REVISIONS;
 use kvd_rest::watch::WatchPosition;
+use kvd_types::{Partitions, Revision};
 
 use crate::answer;
 
@@ -26,6 +27,13 @@ impl Position {
     /// Returns the number of revisions that `other` includes and this position does not.
     pub fn behind(&self, other: &Position) -> u64 {
         self.revisions().zip(other.revisions()).map(|(revision, other)| other.saturating_sub(revision)).sum()
+    }
+
+    /// Returns the revision of the partition that holds `key`.
+    pub(crate) fn revision_of(&self, key: &[u8]) -> Revision {
+        let partitions = u16::try_from(self.0.len()).ok().and_then(Partitions::new);
+        let partition = partitions.map_or(0, |partitions| partitions.of(key));
+        self.0[usize::from(partition)].revision
     }
 
     fn revisions(&self) -> impl Iterator<Item = u64> {

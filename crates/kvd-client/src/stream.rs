@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use sse_stream::{Sse, SseStream};
 
 use crate::error::Cause;
+use crate::opening::{Opening, Openings};
 use crate::progress::{IdleTimer, Progress, TrackedBody};
 use crate::retry::{Attempts, Policy};
 use crate::{Client, Error};
@@ -22,9 +23,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub(crate) type Opened = (usize, Response<Incoming>);
 
 /// The request that opens a stream.
-pub(crate) trait Source {
+pub(crate) trait Source: Clone + Send + 'static {
     /// Makes one attempt to open the stream, or to continue it.
-    async fn open(&mut self, client: &Client) -> Result<Opened, Error>;
+    fn open(&mut self, client: &Client) -> impl Future<Output = Result<Opened, Error>> + Send;
 }
 
 /// A stream of events that outlives its connections.
@@ -33,6 +34,8 @@ pub(crate) struct EventStream<S> {
     pub(crate) source: S,
     /// The index of the server of the last connection.
     at: usize,
+    /// The first attempt to connect, if it was started early and its outcome has not been used yet.
+    opening: Option<Opening<Result<(S, Opened), Error>>>,
     connection: Option<Connection>,
     /// The attempts to reconnect since the last event. `None` before the first connection, which is not retried.
     attempts: Option<Attempts>,
@@ -45,7 +48,35 @@ struct Connection {
 
 impl<S: Source> EventStream<S> {
     pub(crate) fn new(client: &Client, source: S) -> Self {
-        EventStream { client: client.clone(), source, at: 0, connection: None, attempts: None }
+        EventStream { client: client.clone(), source, at: 0, opening: None, connection: None, attempts: None }
+    }
+
+    /// Makes the first attempt to connect precede all later requests of the client.
+    pub(crate) fn open_early(&mut self) {
+        // The attempt must not wait for itself.
+        let mut client = self.client.clone();
+        client.openings = Openings::default();
+
+        let mut source = self.source.clone();
+        let attempt = async move {
+            let opened = source.open(&client).await?;
+            Ok((source, opened))
+        };
+        self.opening = Some(self.client.openings.add(attempt));
+    }
+
+    /// Runs the attempt of [`open_early`](Self::open_early) in the background.
+    pub(crate) fn spawn_opening(&self) {
+        if let Some(opening) = &self.opening {
+            opening.spawn();
+        }
+    }
+
+    /// Discards the early attempt if it has already failed and another could succeed, for example because the server has
+    /// started since. Returns whether it was discarded.
+    pub(crate) fn discard_failed_opening(&mut self) -> bool {
+        let has_failed = |outcome: &Result<_, Error>| outcome.as_ref().is_err_and(is_transient);
+        self.opening.take_if(|opening| opening.has_outcome(has_failed)).is_some()
     }
 
     /// Waits for the next event. This method is cancel safe, and the call after an error tries to connect again.
@@ -76,7 +107,7 @@ impl<S: Source> EventStream<S> {
         if let Some(attempts) = &self.attempts {
             attempts.wait().await;
         }
-        let (at, response) = self.source.open(&self.client).await?;
+        let (at, response) = self.open().await?;
 
         let progress = Progress::default();
         let events = SseStream::new(progress.track(response.into_body()));
@@ -84,6 +115,16 @@ impl<S: Source> EventStream<S> {
         self.at = at;
         self.attempts.get_or_insert_with(|| Attempts::new(Policy::LOST_STREAM));
         Ok(())
+    }
+
+    async fn open(&mut self) -> Result<Opened, Error> {
+        let Some(opening) = &self.opening else { return self.source.open(&self.client).await };
+        let outcome = opening.take().await;
+        self.opening = None;
+
+        let (source, opened) = outcome?;
+        self.source = source;
+        Ok(opened)
     }
 
     /// Closes the connection. The next call reconnects without a delay.
@@ -105,13 +146,17 @@ impl<S: Source> EventStream<S> {
     /// Schedules another attempt to connect, or returns `error` if it is permanent or no attempts are left.
     fn retry(&mut self, error: Error) -> Result<(), Error> {
         let Some(attempts) = &mut self.attempts else { return Err(error) };
-        if (error.is_retryable() || is_gateway_error(&error)) && attempts.schedule() {
+        if is_transient(&error) && attempts.schedule() {
             return Ok(());
         }
 
         *attempts = Attempts::new(Policy::LOST_STREAM);
         Err(error)
     }
+}
+
+fn is_transient(error: &Error) -> bool {
+    error.is_retryable() || is_gateway_error(error)
 }
 
 /// Returns whether a reverse proxy reports that it cannot reach the server.

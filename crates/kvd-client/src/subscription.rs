@@ -7,28 +7,37 @@ use crate::stream::{EventStream, Opened, Source};
 use crate::transport::Outgoing;
 use crate::{Client, Error, request};
 
-/// A subscription to channels or patterns. It connects when [`next`](Subscriber::next) is first called.
+/// A subscription to channels or patterns. It connects in the background, and later requests of its client wait for that.
+/// The first event confirms that it receives the messages of other clients too.
 pub struct Subscriber(EventStream<Subscription>);
 
 impl Client {
     /// Subscribes to up to 100 channels. To publish a message, run `PUBLISH` with [`redis`](Client::redis).
     pub fn subscribe<N: AsRef<[u8]>>(&self, channels: &[N]) -> Subscriber {
-        self.subscriber(channels, false)
+        self.subscriber(channels, false).spawned()
     }
 
     /// Subscribes to all channels that match one of up to 100 glob patterns.
     pub fn subscribe_to_patterns<N: AsRef<[u8]>>(&self, patterns: &[N]) -> Subscriber {
-        self.subscriber(patterns, true)
+        self.subscriber(patterns, true).spawned()
     }
 
-    fn subscriber<N: AsRef<[u8]>>(&self, names: &[N], is_pattern: bool) -> Subscriber {
+    pub(crate) fn subscriber<N: AsRef<[u8]>>(&self, names: &[N], is_pattern: bool) -> Subscriber {
         let names = names.iter().map(|name| name.as_ref().to_vec()).collect();
         let request = Subscription { names, is_pattern, is_base64: true };
-        Subscriber(EventStream::new(self, request))
+
+        let mut stream = EventStream::new(self, request);
+        stream.open_early();
+        Subscriber(stream)
     }
 }
 
 impl Subscriber {
+    fn spawned(self) -> Subscriber {
+        self.0.spawn_opening();
+        self
+    }
+
     /// Waits for the next event.
     ///
     /// Every connection starts with [`Delivery::Subscribed`] for each name. Messages are not stored, so if a name is confirmed
@@ -37,6 +46,7 @@ impl Subscriber {
     /// # Errors
     /// Fails if the first connection fails, if the token may not subscribe, or if [reconnecting](crate#streams) fails.
     pub async fn next(&mut self) -> Result<Delivery, Error> {
+        self.0.discard_failed_opening();
         loop {
             let data = self.0.next().await?.data.unwrap_or_default();
             if let Some(delivery) = Delivery::decode(&data).map_err(|error| self.0.not_understood(&error))? {

@@ -5,8 +5,9 @@ use kvd_types::Revision;
 use sse_stream::Sse;
 
 use crate::cursor::{Content, Cursor};
+use crate::initial::{InitialKey, InitialKeys};
 use crate::stream::EventStream;
-use crate::{Client, Error};
+use crate::{Client, Error, ExportOptions};
 
 /// The key prefix and starting revision of a [`Watch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub enum Watched {
     Commit(WatchCommit),
     /// The server has discarded commits that it had not delivered, because the watcher fell behind or the server restarted.
     /// Any watched key may have changed, so read the keys again. The next call resumes at the oldest retained commit.
+    ///
+    /// If [`Client::watch`] could not connect at first, this is the first event, and its `revision` is 0.
     Lagged(WatchLagged),
 }
 
@@ -35,36 +38,109 @@ pub enum TypedWatched {
     Commit(TypedCommit),
     /// See [`Watched::Lagged`].
     Lagged(WatchLagged),
+    /// A key that existed at the start. Only [`Client::watch_with_initial`] reports it.
+    Initial(InitialKey),
+    /// All initial keys have been reported, and the changes after this revision follow. With partitions, it is the highest
+    /// of their revisions.
+    InitialEnd(Revision),
 }
 
 /// A stream of changes to keys of any type; see [`Client::watch_all_types`].
 #[derive(Debug)]
-pub struct TypedWatch(Watch);
+pub struct TypedWatch {
+    /// The keys to report before any change.
+    initial: Option<Box<InitialKeys>>,
+    changes: Watch,
+}
 
 impl TypedWatch {
+    pub(crate) fn new(changes: Watch) -> TypedWatch {
+        TypedWatch { initial: None, changes }
+    }
+
     /// Waits for the next event. It reconnects and fails like [`Watch::next`].
     pub async fn next(&mut self) -> Result<TypedWatched, Error> {
-        self.0.next_event().await
+        let Some(initial) = &mut self.initial else { return self.changes.next_event().await };
+        if let Some(key) = initial.next().await? {
+            return Ok(TypedWatched::Initial(key));
+        }
+
+        let revision = initial.revision();
+        self.initial = None;
+        Ok(TypedWatched::InitialEnd(revision))
     }
 }
 
 /// A stream of changes; see [`Client::watch`].
-pub struct Watch(EventStream<Cursor>);
+pub struct Watch {
+    stream: EventStream<Cursor>,
+    /// Whether the first attempt to connect has failed, and the caller has yet to learn of the resulting gap.
+    is_late: bool,
+}
 
 impl Client {
     /// Like [`watch`](Client::watch), but also reports the edits of collections.
     pub fn watch_all_types(&self, options: WatchOptions) -> TypedWatch {
-        TypedWatch(Watch::new(self, Content::AllTypes, options))
+        TypedWatch::new(Watch::early(self, Content::AllTypes, options).spawned())
+    }
+
+    /// Like [`open_watch`](Client::open_watch), but also reports the edits of collections.
+    pub async fn open_watch_all_types(&self, options: WatchOptions) -> Result<TypedWatch, Error> {
+        Watch::open(self, Content::AllTypes, options).await.map(TypedWatch::new)
+    }
+
+    /// Reports each current key with the prefix once, then [`TypedWatched::InitialEnd`], and then every later change. The
+    /// keys are a snapshot, in no particular order, and the changes start directly after that snapshot.
+    ///
+    /// ```no_run
+    /// use kvd_client::TypedWatched;
+    ///
+    /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
+    /// let mut watch = client.watch_with_initial("config/").await?;
+    /// loop {
+    ///     match watch.next().await? {
+    ///         TypedWatched::Initial(initial) => println!("{:?} is {:?}", initial.key, initial.value),
+    ///         TypedWatched::Commit(typed) => println!("changes at {}", typed.commit.revision),
+    ///         TypedWatched::Lagged(_) => watch = client.watch_with_initial("config/").await?,
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The keys come from an [`export`](Client::export), which cannot resume. If `next` fails before
+    /// [`InitialEnd`](TypedWatched::InitialEnd), it keeps failing, so start another watch.
+    pub async fn watch_with_initial(&self, prefix: impl AsRef<[u8]>) -> Result<TypedWatch, Error> {
+        let prefix = prefix.as_ref().to_vec();
+
+        // The watch connects before the export, because a server without persistence retains commits only from its first
+        // watch on. The watch also notices if the store is replaced in between.
+        let options = WatchOptions { prefix: prefix.clone(), from: None };
+        let mut changes = Watch::open(self, Content::AllTypes, options).await?;
+        let exported = self.export(ExportOptions { prefix, sorted: false, format: Format::Json }).await?;
+
+        changes.stream.source.advance(Some(exported.position().to_string()));
+        changes.stream.connect().await?;
+        Ok(TypedWatch { initial: Some(Box::new(InitialKeys::new(exported))), changes })
+    }
+
+    /// Like [`open_watch`](Client::open_watch), but connects in the background, and leaves errors to [`Watch::next`].
+    ///
+    /// Later requests of this client and its clones wait until the watch has connected, so the watch misses no change that
+    /// follows such a request. It can miss a change that another client makes earlier.
+    pub fn watch(&self, options: WatchOptions) -> Watch {
+        Watch::early(self, Content::Strings, options).spawned()
     }
 
     /// Returns a stream of changes to the strings that match `options`. Edits of collections are omitted, and a key that
-    /// becomes a collection is reported as removed.
+    /// becomes a collection is reported as removed. The stream is connected, so it reports every change after this call.
     ///
     /// ```no_run
     /// use kvd_client::{Watched, WatchOptions};
     ///
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
-    /// let mut watch = client.watch(WatchOptions { prefix: b"order/".to_vec(), from: None });
+    /// let mut watch = client.open_watch(WatchOptions { prefix: b"order/".to_vec(), from: None }).await?;
     /// loop {
     ///     match watch.next().await? {
     ///         Watched::Commit(commit) => println!("{} changes at {}", commit.events.len(), commit.revision),
@@ -73,14 +149,35 @@ impl Client {
     /// }
     /// # }
     /// ```
-    pub fn watch(&self, options: WatchOptions) -> Watch {
-        Watch::new(self, Content::Strings, options)
+    pub async fn open_watch(&self, options: WatchOptions) -> Result<Watch, Error> {
+        Watch::open(self, Content::Strings, options).await
     }
 }
 
 impl Watch {
     fn new(client: &Client, content: Content, WatchOptions { prefix, from }: WatchOptions) -> Watch {
-        Watch(EventStream::new(client, Cursor::new(content, prefix, from)))
+        Watch { stream: EventStream::new(client, Cursor::new(content, prefix, from)), is_late: false }
+    }
+
+    async fn open(client: &Client, content: Content, options: WatchOptions) -> Result<Watch, Error> {
+        let mut watch = Watch::new(client, content, options);
+        watch.stream.connect().await?;
+        Ok(watch)
+    }
+
+    /// Returns a watch that connects before the client's next request, unless `options` determine where it starts.
+    pub(crate) fn early(client: &Client, content: Content, options: WatchOptions) -> Watch {
+        let starts_now = options.from.is_none();
+        let mut watch = Watch::new(client, content, options);
+        if starts_now {
+            watch.stream.open_early();
+        }
+        watch
+    }
+
+    fn spawned(self) -> Watch {
+        self.stream.spawn_opening();
+        self
     }
 
     /// Waits for the next event, without a timeout.
@@ -99,13 +196,23 @@ impl Watch {
         Ok(match self.next_event().await? {
             TypedWatched::Commit(typed) => Watched::Commit(typed.commit),
             TypedWatched::Lagged(lagged) => Watched::Lagged(lagged),
+            TypedWatched::Initial(_) | TypedWatched::InitialEnd(_) => {
+                unreachable!("only a typed watch has initial keys")
+            }
         })
     }
 
     async fn next_event(&mut self) -> Result<TypedWatched, Error> {
+        self.is_late |= self.stream.discard_failed_opening();
+        if self.is_late {
+            self.stream.connect().await?;
+            self.is_late = false;
+            return Ok(TypedWatched::Lagged(WatchLagged { revision: Revision(0), oldest: self.stream.source.start() }));
+        }
+
         loop {
-            let event = self.0.next().await?;
-            if let Some(watched) = self.read(event).map_err(|error| self.0.not_understood(&error))? {
+            let event = self.stream.next().await?;
+            if let Some(watched) = self.read(event).map_err(|error| self.stream.not_understood(&error))? {
                 return Ok(watched);
             }
         }
@@ -114,7 +221,7 @@ impl Watch {
     /// Decodes a server-sent event and updates the resume position. Returns `None` if there is nothing to report to the
     /// caller.
     fn read(&mut self, event: Sse) -> Result<Option<TypedWatched>, InvalidMessage> {
-        let stream = &mut self.0;
+        let stream = &mut self.stream;
         let watched = match (event.event.as_deref(), event.data) {
             (Some("lagged"), Some(data)) => {
                 let lagged = WatchLagged::decode(Format::Json, data.as_bytes())?;
@@ -137,6 +244,6 @@ impl Watch {
 
 impl std::fmt::Debug for Watch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watch").field("cursor", &self.0.source).finish_non_exhaustive()
+        f.debug_struct("Watch").field("cursor", &self.stream.source).finish_non_exhaustive()
     }
 }

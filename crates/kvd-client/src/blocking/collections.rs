@@ -3,7 +3,7 @@
 use super::Client;
 use crate::{
     Amount, ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
-    Txn, TypedTransactionAnswer, TypedWatched, ValueType, WatchOptions,
+    Txn, TypedTransactionAnswer, ValueType,
 };
 
 impl Client {
@@ -88,11 +88,5 @@ impl Client {
             next = listing.as_ref().ok().and_then(|listing| listing.page.cursor.clone()).map(Some);
             Some(listing)
         })
-    }
-
-    /// See [`crate::Client::watch_all_types`]. The iterator never ends.
-    pub fn watch_all_types(&self, options: WatchOptions) -> impl Iterator<Item = Result<TypedWatched, Error>> {
-        let mut watch = self.client.watch_all_types(options);
-        std::iter::from_fn(move || Some(self.read(watch.next())))
     }
 }

@@ -2,7 +2,7 @@
 //! events were lost.
 
 use crate::support::{MockServer, Reaction, answer, unreachable_url};
-use kvd_client::{Client, Error, Revision, WatchOptions, Watched};
+use kvd_client::{Client, Error, Revision, TypedWatched, WatchOptions, Watched, blocking};
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\n\
                     connection: close\r\n\r\n";
@@ -126,4 +126,29 @@ async fn malformed_event_is_an_error() {
     let server = MockServer::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
     let mut watch = Client::new(&server.url).unwrap().watch(WatchOptions::default());
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { is_write: false, .. })));
+}
+
+#[test]
+fn watch_that_connects_late_reports_a_gap() {
+    let unavailable = vec![answer("502 Bad Gateway", "connection: close\r\n", "")];
+    let server = MockServer::start(vec![unavailable, stream(&commit(41, "a"))]);
+    let client = blocking::Client::new(Client::new(&server.url).unwrap()).unwrap();
+    let mut watch = client.watch(WatchOptions::default());
+
+    assert!(matches!(watch.next(), Some(Ok(Watched::Lagged(lagged))) if lagged.oldest == Revision(41)));
+    assert!(matches!(watch.next(), Some(Ok(Watched::Commit(_)))));
+}
+
+#[tokio::test]
+async fn no_change_follows_incomplete_initial_keys() {
+    let file = "{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n";
+    let export = vec![answer("200 OK", "kvd-revision: 45\r\nconnection: close\r\n", file)];
+    let server = MockServer::start(vec![stream(""), export, stream(&commit(46, "a"))]);
+    let mut watch = Client::new(&server.url).unwrap().watch_with_initial("").await.unwrap();
+    assert_eq!(recorded_requests(&server)[2].1.as_deref(), Some("last-event-id: 45"));
+
+    assert!(matches!(watch.next().await, Ok(TypedWatched::Initial(initial)) if initial.revision == Revision(45)));
+    for _ in 0..2 {
+        assert!(matches!(watch.next().await, Err(Error::ConnectionLost { .. })));
+    }
 }
