@@ -193,7 +193,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
                  in a newline",
         ),
-        Error::OtherStore { .. } => Some("read the current data, then watch from the next revision"),
+        Error::OtherStore { .. } => Some("to read the current keys and watch from there, use `kvcli watch --initial`"),
         Error::BadAnswer { .. } => Some("check that the URL points to a kvd server"),
         Error::ConnectionLost { .. } => {
             Some("try again; if the error persists, check that the URL uses the REST port (7480 by default)")

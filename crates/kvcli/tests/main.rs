@@ -11,6 +11,7 @@ mod formats;
 mod guesses;
 mod guides;
 mod hints;
+mod initial;
 mod interrupted;
 mod jobs;
 mod live;

@@ -111,14 +111,20 @@ async fn expect_confirmation(subscriber: &mut Subscriber) {
     assert_eq!(subscriber.next().await.unwrap(), Delivery::Subscribed("news".into()));
 }
 
-/// Lets a server discard a commit while two watchers are disconnected. `end` stops or kills the server.
-async fn kvcli_continues_after(end: fn(&mut Server)) {
+/// Lets a server discard a commit while watchers are disconnected. `end` stops or kills the server.
+async fn kvcli_reports_a_gap_after(end: fn(&mut Server)) {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let relay = Relay::to(server.address(), &Victim::default());
-    let mut printer = Watcher::start(&server, &relay, &["-o", "raw", "--quiet"]);
+    let mut printer = Watcher::start(&server, &relay, &["-o", "raw", "--quiet", "--allow-gaps"]);
+    let formats = ["raw", "tsv", "table", "json", "ndjson"];
+    let mut strict = formats.map(|format| Watcher::start(&server, &relay, &["-o", format]));
     let mut runner = Watcher::start(&server, &relay, &["--", "sh", "-c", "echo $KVD_WATCH_INCOMPLETE $(cat)"]);
     set(&server, "config/a", 1).await;
     assert_eq!([printer.line(), runner.line()], ["config/a", "0 config/a"]);
+    for watcher in &mut strict {
+        assert!(watcher.line().contains("config/a"));
+        watcher.signal(Signal::STOP);
+    }
 
     // Suspended watchers do not use up their attempts, however long the restarts take.
     printer.signal(Signal::STOP);
@@ -140,16 +146,25 @@ async fn kvcli_continues_after(end: fn(&mut Server)) {
     assert_eq!(printer.line(), "config/b");
     let warnings = printer.stop();
     assert_eq!(warnings.matches("were missed").count(), 1, "{warnings}");
+
+    for watcher in &mut strict {
+        watcher.signal(Signal::CONT);
+        assert!(watcher.lines.next().is_none());
+        assert_eq!(watcher.child.wait().unwrap().code(), Some(5));
+
+        let error = watcher.stop();
+        assert!(error.contains("were missed") && error.contains("--allow-gaps"), "{error}");
+    }
 }
 
 #[tokio::test]
-async fn kvcli_watch_continues_after_a_restart() {
-    kvcli_continues_after(|server| assert!(server.stop().success())).await;
+async fn kvcli_watch_exits_or_continues_after_a_restart() {
+    kvcli_reports_a_gap_after(|server| assert!(server.stop().success())).await;
 }
 
 #[tokio::test]
-async fn kvcli_watch_continues_after_a_crash() {
-    kvcli_continues_after(Server::kill).await;
+async fn kvcli_watch_exits_or_continues_after_a_crash() {
+    kvcli_reports_a_gap_after(Server::kill).await;
 }
 
 /// Disconnects a watch, and writes more than the server retains. Returns the watch's events until it has caught up.

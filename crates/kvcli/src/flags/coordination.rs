@@ -71,6 +71,8 @@ pub(crate) struct Lock {
 /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
 /// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
 ///
+/// If changes may have been missed, because the server has restarted or the watch has fallen behind, kvcli exits with 5.
+///
 /// With COMMAND, kvcli runs it once for each burst of changes, and never twice at the same time. COMMAND reads the
 /// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
 /// of the last change. KVD_WATCH_INCOMPLETE is 1 if further keys may have changed, because the database was cleared,
@@ -88,6 +90,7 @@ Examples:
   kvcli watch
   kvcli watch order/
   kvcli watch order/ --from 41 -o ndjson
+  kvcli watch config/ --initial              print the current keys, and then their changes
   kvcli watch config/ -- nginx -s reload
   kvcli watch config/ -0 -- xargs -0 -n 1 kvcli head -k
   kvcli watch '' -- ./changed.sh             run a command after a change to any key")]
@@ -98,6 +101,14 @@ pub(crate) struct Watch {
     /// Start at this revision instead of the next change
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) from: Option<u64>,
+
+    /// Start with the current keys, as `set` and `patch` lines or as the input of a first run of COMMAND
+    #[arg(long, conflicts_with = "from")]
+    pub(crate) initial: bool,
+
+    /// Print a warning and continue if changes were missed; a watch with COMMAND always continues
+    #[arg(long)]
+    pub(crate) allow_gaps: bool,
 
     /// Run COMMAND once no key has changed for this long, or ten times this long after the first change
     #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = interval, requires = "command")]

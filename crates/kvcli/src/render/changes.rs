@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use kvd_client::{Key, TypedCommit, WatchEvent};
+use kvd_client::{Key, MemberEdit, Revision, TypedCommit, ValueType, WatchEvent};
 use kvd_types::{Database, Reason};
 use serde_json::{Map, Value};
 
@@ -28,52 +28,71 @@ pub(crate) fn removal_name(reason: Reason) -> &'static str {
     }
 }
 
-/// Writes the revision, operation, key and value as TSV, omitting fields that do not apply.
-pub(crate) fn change_tsv(out: &mut impl Write, TypedCommit { commit, patches, .. }: &TypedCommit) -> io::Result<()> {
-    for event in &commit.events {
-        let (op, key) = named(event);
-        write!(out, "{}\t{op}", commit.revision)?;
-        if let Some(key) = key {
-            write!(out, "\t{}", escape(key.as_bytes()))?;
-        }
-        if let WatchEvent::Set { value, .. } = event {
-            write!(out, "\t{}", escape(value))?;
-        }
-        writeln!(out)?;
-    }
-
-    for patch in patches {
-        let key = escape(patch.key.as_bytes());
-        let edits = edit_summary(&patch.edits);
-        writeln!(out, "{}\tpatch\t{key}\t{}\t{edits}", commit.revision, patch.value_type)?;
-    }
-    Ok(())
+/// The line of one event in TSV or in columns.
+pub(super) struct Row<'a> {
+    pub(super) revision: Revision,
+    pub(super) op: &'static str,
+    pub(super) key: Option<&'a Key<'a>>,
+    pub(super) detail: Detail<'a>,
 }
 
-/// Writes the events in columns, truncated to the terminal width.
-pub(crate) fn change_columns(
-    out: &mut impl Write,
-    width: Option<u16>,
-    TypedCommit { commit, patches, .. }: &TypedCommit,
-) -> io::Result<()> {
-    for event in &commit.events {
-        let (op, key) = named(event);
-        let key = key.map(|key| escape(key.as_bytes())).unwrap_or_default();
-        let mut line = format!("{:>10}  {op:<6}  {key}", commit.revision.to_string());
-        if let WatchEvent::Set { value, .. } = event {
-            line.push_str(" = ");
-            line.push_str(&preview(value));
+/// The part of a [`Row`] that follows the key.
+pub(super) enum Detail<'a> {
+    None,
+    Value(&'a [u8]),
+    Edits(ValueType, &'a [MemberEdit]),
+}
+
+impl Row<'_> {
+    /// Writes the revision, operation, key and value as TSV, omitting fields that do not apply.
+    pub(super) fn write_tsv(&self, out: &mut impl Write) -> io::Result<()> {
+        write!(out, "{}\t{}", self.revision, self.op)?;
+        if let Some(key) = self.key {
+            write!(out, "\t{}", escape(key.as_bytes()))?;
         }
-        writeln!(out, "{}", cut(line.trim_end(), width))?;
+
+        match self.detail {
+            Detail::None => writeln!(out),
+            Detail::Value(value) => writeln!(out, "\t{}", escape(value)),
+            Detail::Edits(value_type, edits) => writeln!(out, "\t{value_type}\t{}", edit_summary(edits)),
+        }
     }
 
-    for patch in patches {
-        let key = escape(patch.key.as_bytes());
-        let edits = edit_summary(&patch.edits);
-        let line = format!("{:>10}  patch   {key} ({}) {edits}", commit.revision.to_string(), patch.value_type);
-        writeln!(out, "{}", cut(line.trim_end(), width))?;
+    /// Writes the event in columns, truncated to the terminal width.
+    pub(super) fn write_columns(&self, out: &mut impl Write, width: Option<u16>) -> io::Result<()> {
+        let key = self.key.map(|key| escape(key.as_bytes())).unwrap_or_default();
+        let detail = match self.detail {
+            Detail::None => String::new(),
+            Detail::Value(value) => format!(" = {}", preview(value)),
+            Detail::Edits(value_type, edits) => format!(" ({value_type}) {}", edit_summary(edits)),
+        };
+
+        let line = format!("{:>10}  {:<6}  {key}{detail}", self.revision.to_string(), self.op);
+        writeln!(out, "{}", cut(line.trim_end(), width))
     }
-    Ok(())
+}
+
+fn rows(typed: &TypedCommit) -> impl Iterator<Item = Row<'_>> {
+    let revision = typed.commit.revision;
+    let events = typed.commit.events.iter().map(move |event| {
+        let (op, key) = named(event);
+        let detail = if let WatchEvent::Set { value, .. } = event { Detail::Value(value) } else { Detail::None };
+        Row { revision, op, key, detail }
+    });
+
+    let patches = typed.patches.iter().map(move |patch| {
+        let detail = Detail::Edits(patch.value_type, &patch.edits);
+        Row { revision, op: "patch", key: Some(&patch.key), detail }
+    });
+    events.chain(patches)
+}
+
+pub(crate) fn change_tsv(out: &mut impl Write, typed: &TypedCommit) -> io::Result<()> {
+    rows(typed).try_for_each(|row| row.write_tsv(out))
+}
+
+pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, typed: &TypedCommit) -> io::Result<()> {
+    rows(typed).try_for_each(|row| row.write_columns(out, width))
 }
 
 fn cut(line: &str, width: Option<u16>) -> String {
@@ -107,7 +126,7 @@ pub(crate) fn change_lines(out: &mut impl Write, database: Database, typed: &Typ
 
 #[cfg(test)]
 mod tests {
-    use kvd_client::{Epoch, Etag, Revision, WatchCommit};
+    use kvd_client::{Epoch, Etag, WatchCommit};
     use kvd_rest::body::{Format, Message as _};
 
     use super::*;

@@ -6,6 +6,7 @@ mod changes;
 mod clients;
 mod columns;
 mod doubt;
+mod initial;
 mod json;
 mod keys;
 mod members;
@@ -32,6 +33,7 @@ use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
 pub(crate) use clients::{client_table, client_tsv};
 pub(crate) use doubt::Consequence;
+pub(crate) use initial::initial_key;
 pub(crate) use json::{document, item_without_value, items_without_values, json_field, key_with, serialized};
 pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,

@@ -259,7 +259,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             let prefix = input::prefix(prefix.map(AsRef::as_ref))?;
             selection::note_pattern(output, &prefix)?;
             if command.is_empty() {
-                watch::watch(&connect()?, output, prefix, arguments.from)?
+                watch::watch(&connect()?, output, prefix, arguments)?
             } else {
                 watch_command::watch(&connect()?, output, prefix, command, arguments)?
             }

@@ -1,45 +1,67 @@
 //! The `watch` command.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
-use kvd_client::{Revision, TypedWatched, WatchOptions};
+use kvd_client::{Error, Revision, TypedCommit, TypedWatched, WatchLagged, WatchOptions, blocking};
+use kvd_types::Database;
 
 use super::Connection;
 use crate::exit::{Exit, Failure};
+use crate::flags::Watch;
 use crate::render::{self, Output, View};
 
-/// Prints changes until the process is interrupted or standard output is closed.
+const GAP_HINT: &str =
+    "to continue after missed changes, add --allow-gaps; to start with the current keys, use --initial";
+
+pub(super) type Events = Box<dyn Iterator<Item = Result<TypedWatched, Error>> + Send>;
+
+/// Connects, and returns the events that the arguments select.
+pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch) -> Result<Events, Error> {
+    if arguments.initial {
+        return Ok(Box::new(client.watch_with_initial(prefix)?));
+    }
+    let options = WatchOptions { prefix, from: arguments.from.map(Revision) };
+    Ok(Box::new(client.open_watch_all_types(options)?))
+}
+
+/// Prints changes until the process is interrupted, standard output is closed, or changes are missed.
 pub(super) fn watch(
     client: &Connection,
     output: &mut Output,
     prefix: Vec<u8>,
-    from: Option<u64>,
+    arguments: &Watch,
 ) -> Result<Exit, Failure> {
     let database = client.selected_database().unwrap_or_default();
     let client = client.require_no_tx("a watch")?;
 
-    for event in client.watch_all_types(WatchOptions { prefix, from: from.map(Revision) }) {
-        let commit = match event? {
-            TypedWatched::Commit(commit) => commit,
+    for event in open(client, prefix, arguments)? {
+        match event? {
+            TypedWatched::Initial(initial) => render::initial_key(output, database, &initial)?,
+            TypedWatched::InitialEnd(_) => output.out.flush()?,
+            TypedWatched::Commit(commit) => print(output, database, &commit)?,
+            TypedWatched::Lagged(lagged) if arguments.allow_gaps => output.warn(describe_gap(lagged))?,
             TypedWatched::Lagged(lagged) => {
-                output.warn(format_args!(
-                    "the watch fell behind or the server restarted: any changes after revision {} and before {} were missed",
-                    lagged.revision, lagged.oldest
-                ))?;
-                continue;
+                return Err(Failure::new(Exit::Conflict, anyhow::anyhow!(describe_gap(lagged))).hint(GAP_HINT));
             }
             other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
-        };
-
-        let out = &mut output.out;
-        match output.view {
-            View::Json => render::document(out, &commit.to_json(database))?,
-            View::Ndjson => render::change_lines(out, database, &commit)?,
-            View::Human | View::Table => render::change_columns(out, output.width, &commit)?,
-            View::Piped | View::Tsv | View::Env => render::change_tsv(out, &commit)?,
-            View::Raw => render::change_raw(out, &commit)?,
         }
-        out.flush()?;
     }
     Ok(Exit::Ok)
+}
+
+fn describe_gap(WatchLagged { revision, oldest }: WatchLagged) -> String {
+    let cause = "the watch fell behind or the server restarted";
+    format!("{cause}: any changes after revision {revision} and before {oldest} were missed")
+}
+
+fn print(output: &mut Output, database: Database, commit: &TypedCommit) -> io::Result<()> {
+    let out = &mut output.out;
+    match output.view {
+        View::Json => render::document(out, &commit.to_json(database))?,
+        View::Ndjson => render::change_lines(out, database, commit)?,
+        View::Human | View::Table => render::change_columns(out, output.width, commit)?,
+        View::Piped | View::Tsv | View::Env => render::change_tsv(out, commit)?,
+        View::Raw => render::change_raw(out, commit)?,
+    }
+    out.flush()
 }

@@ -9,9 +9,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use kvd_client::{Error, Revision, TypedWatched, WatchEvent, WatchOptions};
+use kvd_client::{Error, Revision, TypedWatched, WatchEvent};
 
 use super::job::{self, Job, POLL_PERIOD, Signals};
+use super::watch::{self, Events};
 use super::{Connection, program};
 use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
@@ -55,17 +56,17 @@ pub(super) fn watch(
     command: &[OsString],
     arguments: &Watch,
 ) -> Result<Exit, Failure> {
-    let client = connection.require_no_tx("a watch")?.clone();
-    let options = WatchOptions { prefix, from: arguments.from.map(Revision) };
+    let mut events = watch::open(connection.require_no_tx("a watch")?, prefix, arguments)?;
+    let mut initial = arguments.initial.then(|| Burst::of_initial_keys(&mut events)).transpose()?;
     let shared = Arc::new(Shared::default());
 
     let collector = Arc::clone(&shared);
-    let collect = move || collector.collect(client.watch_all_types(options));
+    let collect = move || collector.collect(events);
     thread::Builder::new().name("watch".into()).spawn(collect).map_err(Error::NoRuntime)?;
 
     let mut signals = Signals::register().map_err(Error::NoRuntime)?;
     loop {
-        let burst = shared.next_burst(arguments.debounce)?;
+        let burst = initial.take().map_or_else(|| shared.next_burst(arguments.debounce), Ok)?;
         let outcome = run(command, &burst, arguments.null, &mut signals);
         if let Some(signal) = signals.restore() {
             job::die_of(signal);
@@ -117,7 +118,7 @@ impl Shared {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn collect(&self, events: impl Iterator<Item = Result<TypedWatched, Error>>) {
+    fn collect(&self, events: Events) {
         for event in events {
             let mut pending = self.pending();
             self.changed.notify_one();
@@ -156,6 +157,19 @@ impl Burst {
             first_at: now,
             last_at: now,
         }
+    }
+
+    /// Reads the keys with which a watch starts, up to the event that ends them.
+    fn of_initial_keys(events: &mut Events) -> Result<Burst, Error> {
+        let mut burst = Burst::new();
+        for event in events {
+            match event? {
+                TypedWatched::Initial(initial) => burst.add_key(initial.key.as_bytes()),
+                TypedWatched::InitialEnd(revision) => return Ok(Burst { revision, ..burst }),
+                other => burst.add(&other),
+            }
+        }
+        Ok(burst)
     }
 
     fn add(&mut self, event: &TypedWatched) {
