@@ -13,19 +13,14 @@ from kvd import TIMEOUT_S, URL, check, session
 CONNECTION_ERRORS = (requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError)
 
 
-def load(prefix: str) -> dict[str, str]:
-    """Returns the text values under `prefix`, by the rest of their keys."""
-    settings = {}
-    query = {"prefix": prefix, "values": "full", "sort": "key"}
-    while True:
-        page = check(session.get(f"{URL}/v1/keys", params=query, timeout=TIMEOUT_S)).json()
-        for item in page["items"]:
-            if "key" in item and "value" in item:
-                settings[item["key"].removeprefix(prefix)] = item["value"]
+def load(prefix: str) -> tuple[dict[str, str], list[int]]:
+    """Returns a snapshot of the text values under `prefix`, and its revision in each partition."""
+    export = check(session.get(f"{URL}/v1/export", params={"prefix": prefix}, timeout=TIMEOUT_S))
+    items = (json.loads(line) for line in export.content.splitlines())
+    settings = {item["key"].removeprefix(prefix): item["value"] for item in items if "key" in item and "value" in item}
 
-        if "cursor" not in page:
-            return settings
-        query["cursor"] = page["cursor"]
+    revisions = export.headers.get("Kvd-Revisions", export.headers["Kvd-Revision"])
+    return settings, [int(entry.split("=")[-1]) for entry in revisions.split(",")]
 
 
 def follow(prefix: str) -> Iterator[dict[str, str]]:
@@ -34,11 +29,28 @@ def follow(prefix: str) -> Iterator[dict[str, str]]:
     with session.get(f"{URL}/v1/watch", params={"prefix": prefix}, stream=True, timeout=TIMEOUT_S) as watch:
         check(watch)
 
-        # The watch is opened before the first read, so that no change can fall between the two.
-        yield load(prefix)
+        # The watch is opened before the snapshot, so that no change can fall between the two.
+        settings, revisions = load(prefix)
+        yield settings
+
         for line in watch.iter_lines():
-            if line == b"event: commit":
-                yield load(prefix)
+            if not line.startswith(b"data:"):
+                continue
+            commit = json.loads(line.removeprefix(b"data:"))
+            # The final `lagged` event has no changes, and the snapshot can already contain the first commits.
+            if "events" not in commit or commit["revision"] <= revisions[commit.get("partition", 0)]:
+                continue
+
+            for event in commit["events"]:
+                if event["op"] == "clear":
+                    # Each partition reports its own clear, so take a new snapshot.
+                    settings, revisions = load(prefix)
+                    break
+                if "key" in event and "value" in event:
+                    settings[event["key"].removeprefix(prefix)] = event["value"]
+                elif "key" in event:
+                    settings.pop(event["key"].removeprefix(prefix), None)
+            yield settings
 
 
 def main() -> None:
@@ -49,7 +61,7 @@ def main() -> None:
     while True:
         try:
             for settings in follow(arguments.prefix):
-                print(json.dumps(settings, ensure_ascii=False), flush=True)
+                print(json.dumps(settings, ensure_ascii=False, sort_keys=True), flush=True)
         except CONNECTION_ERRORS as error:
             print(f"reconnecting: {error}", file=sys.stderr)
         except requests.HTTPError as error:

@@ -4,29 +4,45 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { EventSourceParserStream } from "eventsource-parser/stream";
 import { HttpError, exitWithUsage, request } from "./kvd.js";
 
-interface Page {
-  items: { key?: string; value?: string }[];
-  cursor?: string;
+/** An item of an export, or an event of a watch. */
+interface Item {
+  op?: string;
+  key?: string;
+  value?: string;
 }
 
-/** Returns the text values under `prefix`, by the rest of their keys. */
-async function load(prefix: string): Promise<Map<string, string>> {
-  const settings = new Map<string, string>();
-  const query: Record<string, string> = { prefix, values: "full", sort: "key" };
-  while (true) {
-    const response = await request("GET", "/v1/keys", { query });
-    const page = (await response.json()) as Page;
-    for (const { key, value } of page.items) {
-      if (key !== undefined && value !== undefined) {
-        settings.set(key.slice(prefix.length), value);
-      }
-    }
+interface Commit {
+  revision: number;
+  partition?: number;
+  events: Item[];
+}
 
-    if (page.cursor === undefined) {
-      return settings;
-    }
-    query.cursor = page.cursor;
+interface Snapshot {
+  /** The text values, by the rest of their keys after the prefix. */
+  settings: Map<string, string>;
+  /** The revision of each partition. */
+  revisions: number[];
+}
+
+function apply(settings: Map<string, string>, prefix: string, { key, value }: Item): void {
+  if (key !== undefined && value !== undefined) {
+    settings.set(key.slice(prefix.length), value);
+  } else if (key !== undefined) {
+    settings.delete(key.slice(prefix.length));
   }
+}
+
+async function load(prefix: string): Promise<Snapshot> {
+  const response = await request("GET", "/v1/export", { query: { prefix } });
+  const file = await response.text();
+
+  const settings = new Map<string, string>();
+  for (const line of file.trimEnd().split("\n")) {
+    apply(settings, prefix, JSON.parse(line) as Item);
+  }
+
+  const header = response.headers.get("Kvd-Revisions") ?? response.headers.get("Kvd-Revision")!;
+  return { settings, revisions: header.split(",").map((entry) => Number(entry.split("=").pop())) };
 }
 
 /** Yields the current settings, and then the settings after each commit, until the server ends the watch. */
@@ -34,18 +50,28 @@ async function* follow(prefix: string): AsyncGenerator<Map<string, string>> {
   const watch = await request("GET", "/v1/watch", { query: { prefix } });
   const events = watch.body!.pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
 
-  try {
-    // The watch is opened before the first read, so that no change can fall between the two.
-    yield await load(prefix);
-  } catch (error) {
+  // The watch is opened before the snapshot, so that no change can fall between the two.
+  let snapshot = await load(prefix).catch(async (error: unknown) => {
     await events.cancel();
     throw error;
-  }
+  });
+  yield snapshot.settings;
 
-  for await (const { event } of events) {
-    if (event === "commit") {
-      yield await load(prefix);
+  for await (const { event, data } of events) {
+    const commit = event === "commit" ? (JSON.parse(data) as Commit) : undefined;
+    // The snapshot can already contain the first commits.
+    if (commit === undefined || commit.revision <= snapshot.revisions[commit.partition ?? 0]!) {
+      continue;
     }
+
+    for (const change of commit.events) {
+      apply(snapshot.settings, prefix, change);
+    }
+    // Each partition reports its own clear, so take a new snapshot.
+    if (commit.events.some(({ op }) => op === "clear")) {
+      snapshot = await load(prefix);
+    }
+    yield snapshot.settings;
   }
 }
 

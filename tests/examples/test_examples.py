@@ -5,7 +5,7 @@ import secrets
 import sys
 import threading
 from dataclasses import dataclass
-from itertools import groupby, islice
+from itertools import islice
 from subprocess import PIPE, Popen
 from urllib.parse import quote
 
@@ -97,8 +97,7 @@ def test_config_follows_changes(examples: Examples, server: Server) -> None:
     server.call("SET", "New York/city", "Zürich")
     server.call("SET", "New+York/other", "another prefix")
     config = examples.start("config", "New York/")
-    # A reload that finds no change prints the same settings again.
-    versions = (json.loads(line) for line, _ in groupby(iter(lambda: read_line(config), None)))
+    versions = (json.loads(line) for line in iter(lambda: read_line(config), None))
     assert next(versions) == {"city": "Zürich"}
 
     server.call("SET", "New York/motd", "two\nlines")
@@ -106,6 +105,9 @@ def test_config_follows_changes(examples: Examples, server: Server) -> None:
 
     server.call("DEL", "New York/city")
     assert next(versions) == {"motd": "two\nlines"}
+
+    server.call("FLUSHDB")
+    assert next(versions) == {}
 
 
 def test_counter_is_exact(examples: Examples) -> None:
