@@ -23,6 +23,7 @@ mod words;
 use std::process::ExitCode;
 
 use input::Files;
+use run::options::{self, Inherited};
 use run::{Connection, run};
 
 fn main() -> ExitCode {
@@ -34,7 +35,9 @@ fn main() -> ExitCode {
 
     let cli = flags::Cli::parse_args();
     let mut output = render::Output::new(&cli.global);
-    match run(&cli, &mut output, &mut Files::default(), &|| Connection::find(&cli.global)) {
+    let connect = || Connection::find(&cli.global);
+    let checked = options::check(&cli, Inherited::Environment, &mut output, &connect);
+    match checked.and_then(|()| run(&cli, &mut output, &mut Files::default(), &connect)) {
         Ok(exit) => exit.into(),
         Err(failure) => {
             output.print_error(&failure);

@@ -16,6 +16,7 @@ mod interrupted;
 mod jobs;
 mod live;
 mod members;
+mod options;
 mod output_files;
 mod pipes;
 mod prefixes;

@@ -15,7 +15,7 @@ fn replies_are_printed_for_scripts() {
         ("kvcli redis --db 1 incrby n -5", "-5\n"),
         ("kvcli get n --db 1", "-5"),
         ("kvcli redis zadd z -inf low 2 high", "2\n"),
-        ("kvcli redis rpush words grep -q --db 3", "4\n"),
+        ("kvcli redis -- rpush words grep -q --db 3", "4\n"),
         ("kvcli redis lrange words 0 -1", "grep\n-q\n--db\n3\n"),
         (r"printf 'a\tb\n' | kvcli redis -x rpush list first", "2\n"),
         ("kvcli redis -q lrange list 0 -1", "first\na\\tb\\n\n"),

@@ -13,10 +13,12 @@ mod editing;
 mod global;
 mod help;
 mod mirror;
+mod placement;
 mod prefixes;
 mod redis;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -38,6 +40,7 @@ pub(crate) use global::{Format, Global};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
+pub(crate) use usage::{Usage, Use};
 
 /// Command-line client for the kvd key-value store
 #[derive(Debug, Parser)]
@@ -48,6 +51,12 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// The full name of the subcommand, such as `backup list`.
+    #[arg(skip)]
+    pub(crate) name: String,
+    /// The warnings about words that look like options, but are data.
+    #[arg(skip)]
+    pub(crate) doubts: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -81,7 +90,17 @@ impl Cli {
 
     fn parse_words(mut parser: clap::Command, words: &[OsString]) -> Result<Cli, clap::Error> {
         let matches = parser.try_get_matches_from_mut(words).map_err(|error| advice::advise(error, words))?;
-        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))
+        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
+
+        let names = placement::subcommands(&matches);
+        let words = if parser.is_no_binary_name_set() { words } else { &words[1..] };
+        placement::require_agreement(&mut parser, &names, words)?;
+
+        let doubts = match &cli.command {
+            Command::Redis(redis) => placement::options_in_redis_command(redis, words),
+            _ => placement::options_in_values(&parser, &names, words),
+        };
+        Ok(Cli { name: names.join(" "), doubts, ..cli })
     }
 }
 

@@ -7,8 +7,8 @@ use clap::Args;
 /// Run a Redis command
 ///
 /// The command travels over HTTP. Everything after its name is sent literally, so put kvcli's options before it, as with
-/// redis-cli. Commands that need a connection, such as MULTI, are not available, and blocking commands
-/// return at once.
+/// redis-cli. kvcli warns of an option after the name, unless -- precedes the name. Commands that need a connection, such as
+/// MULTI, are not available, and blocking commands return at once.
 ///
 /// In a pipe, a single string is printed unmodified, with a newline unless you pass -o raw. An array has one line for
 /// each element, with the escapes of -o tsv. If the reply is null, the exit code is 1.
@@ -21,6 +21,7 @@ use clap::Args;
   kvcli redis zcount scores -inf 10
   kvcli redis eval 'return redis.call("strlen", KEYS[1])' 1 greeting
   kvcli redis -x hset user:1 photo < ada.png
+  kvcli redis -- rpush arguments --help
   kvcli redis --db 1 --json hgetall user:1"#
 )]
 pub(crate) struct Redis {

@@ -33,6 +33,7 @@
 //! | `activity` | the choice of a server for top and slow |
 //! | `login` | login |
 //! | `shell` | shell |
+//! | `options` | the warnings about options that a command ignores |
 
 mod access;
 mod activity;
@@ -57,6 +58,7 @@ mod messages;
 mod mirror;
 mod modify;
 mod nodes;
+pub(crate) mod options;
 mod prefixes;
 mod program;
 mod read;

@@ -18,6 +18,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::{self, Cli, Command, Global};
 use crate::input::{Files, LineSplitter, TextReader};
 use crate::render::Output;
+use crate::run::options::{self, Inherited};
 use crate::run::{Connection, run, select};
 
 /// The state that persists between commands.
@@ -108,9 +109,11 @@ impl Shell<'_> {
             }
         };
 
-        let cli = Cli { global: cli.global.or(self.global), ..cli };
-        let mut output = Output::new(&cli.global);
-        let outcome = self.command(&cli, &mut output);
+        let global = cli.global.clone().or(self.global);
+        let mut output = Output::new(&global);
+        let inherited = Inherited::Shell { selection: self.selection, has_tx: self.tx.is_some() };
+        let checked = options::check(&cli, inherited, &mut output, &|| self.connection(&global));
+        let outcome = checked.and_then(|()| self.command(&Cli { global, ..cli }, &mut output));
 
         let has_ended = self.tx.as_ref().is_some_and(Tx::has_ended);
         if has_ended {
@@ -144,6 +147,7 @@ impl Shell<'_> {
                 ))
             }
             Command::Tx { command: flags::Tx::Begin { read_only } } => {
+                require_same_server(&cli.global)?;
                 let client = select(&self.client, cli.global.db);
                 self.tx = Some(client.begin(if *read_only { Mode::ReadOnly } else { Mode::ReadWrite })?);
                 Ok(Exit::Ok)
@@ -152,17 +156,16 @@ impl Shell<'_> {
         }
     }
 
-    /// Returns the connection for a command, with the command's own `--tx` and `--db` applied.
+    /// Returns the connection for a command, with the command's own `--tx`, `--db` and `--read` applied.
     fn connection(&self, global: &Global) -> Result<Connection, Failure> {
-        if global.url.is_some() || global.profile.is_some() {
-            return Err(Failure::usage("cannot change the server inside a shell")
-                .hint("start another shell with kvcli shell --url URL"));
-        }
+        require_same_server(global)?;
+
+        let client = global.read.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
         let tx = match &global.tx {
             Some(id) => Some(self.client.within(id)?),
             None => self.tx.clone(),
         };
-        Ok(Connection::new(Rc::clone(&self.endpoint), &self.client, tx, global.db.or(self.selection)))
+        Ok(Connection::new(Rc::clone(&self.endpoint), &client, tx, global.db.or(self.selection)))
     }
 
     /// Rolls back the open transaction if this shell started it.
@@ -172,6 +175,14 @@ impl Shell<'_> {
         let _ = tx.abort();
         output.note("rolled back the open transaction")
     }
+}
+
+fn require_same_server(global: &Global) -> Result<(), Failure> {
+    if global.url.is_some() || global.profile.is_some() {
+        return Err(Failure::usage("cannot change the server inside a shell")
+            .hint("start another shell with kvcli shell --url URL"));
+    }
+    Ok(())
 }
 
 fn parse(words: Vec<OsString>) -> Result<Line, Failure> {

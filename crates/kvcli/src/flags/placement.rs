@@ -1,0 +1,115 @@
+//! Finds options that lose their effect because of their place on the command line.
+
+use std::ffi::OsString;
+use std::iter::successors;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
+
+use super::{Cli, Format, Redis};
+
+/// Returns the names of the subcommand and its nested subcommands.
+pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
+    successors(matches.subcommand(), |(_, matches)| matches.subcommand()).map(|(name, _)| name).collect()
+}
+
+/// Fails if global options contradict each other across a subcommand. clap checks each side separately, and then keeps the
+/// last value. `words` excludes the program's name.
+pub(super) fn require_agreement(parser: &mut Command, names: &[&str], words: &[OsString]) -> Result<(), clap::Error> {
+    let has_one_side = !words.iter().take(names.len()).any(|word| word.as_encoded_bytes().starts_with(b"-"));
+    if has_one_side {
+        return Ok(());
+    }
+
+    let program = Cli::command().no_binary_name(true).mut_args(|option| option.global(false));
+    let options: Vec<Arg> = program.get_arguments().cloned().collect();
+    let matches = with_own_copies(program, &options).try_get_matches_from(words)?;
+    let values = |id: &str| -> Vec<String> {
+        let sides = successors(Some(&matches), |side| side.subcommand().map(|(_, next)| next));
+        let sides = sides.filter(|side| side.value_source(id) == Some(ValueSource::CommandLine));
+        sides.filter_map(|side| side.get_raw(id)).flatten().map(|value| value.to_string_lossy().into_owned()).collect()
+    };
+
+    let has_two_values = |option: &&Arg| values(option.get_id().as_str()).windows(2).any(|pair| pair[0] != pair[1]);
+    let message = if let Some(name) = options.iter().find(has_two_values).and_then(Arg::get_long) {
+        format!("the argument '--{name}' cannot be used multiple times with different values")
+    } else if !values("url").is_empty() && !values("profile").is_empty() {
+        "the argument '--url <URL>' cannot be used with '--profile <NAME>'".to_owned()
+    } else if !values("json").is_empty() && values("output").iter().any(|format| format != "json") {
+        "the argument '--json' cannot be used with '--output <FORMAT>'".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(parser.error(ErrorKind::ArgumentConflict, message))
+}
+
+/// Gives each subcommand its own copy of the options, so that clap does not merge their values.
+fn with_own_copies(command: Command, options: &[Arg]) -> Command {
+    command.mut_subcommands(|subcommand| with_own_copies(subcommand.args(options), options))
+}
+
+/// Returns a warning for each of kvcli's options that becomes an argument of the Redis command. `words` is the whole line.
+pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec<String> {
+    let is_literal = words[..words.len() - redis.words.len()].last().is_some_and(|word| word == "--");
+    let arguments = redis.words.iter().filter_map(|word| word.to_str());
+    let candidates: Vec<&str> =
+        arguments.filter(|word| word.starts_with('-') && word.parse::<f64>().is_err()).collect();
+    if is_literal || candidates.is_empty() {
+        return Vec::new();
+    }
+
+    let mut program = Cli::command();
+    program.build();
+    let options = candidates.into_iter().filter(|word| *word == "--" || is_format(word) || has_option(&program, word));
+    let warning = |word| {
+        format!(
+            "`{word}` follows the Redis command, so it is sent as data; put kvcli's options before the command, or write \
+             `kvcli redis -- COMMAND` to send it without this warning"
+        )
+    };
+    options.map(warning).collect()
+}
+
+/// Returns a warning for each option that the preceding option takes as its value, as in `--value $EMPTY --dry-run`.
+/// `parser` must have parsed `words`.
+pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsString]) -> Vec<String> {
+    let command = names.iter().fold(parser, |command, name| command.find_subcommand(name).unwrap_or(command));
+    let find = |word: &OsString| command.get_arguments().find(|option| is_named(option, &word.to_string_lossy()));
+
+    let mut warnings = Vec::new();
+    let mut words = words.iter();
+    while let Some(word) = words.next().filter(|word| *word != "--") {
+        let Some(option) = find(word).filter(|option| option.is_allow_hyphen_values_set()) else { continue };
+        if word.as_encoded_bytes().contains(&b'=') {
+            continue;
+        }
+
+        let value = words.next().filter(|value| value.as_encoded_bytes().starts_with(b"--") && find(value).is_some());
+        if let (Some(value), Some(name)) = (value, option.get_long()) {
+            let value = value.to_string_lossy().escape_debug().to_string();
+            warnings.push(format!(
+                "`{value}` is the value of --{name}, and not an option; if you mean that, write --{name}={value}"
+            ));
+        }
+    }
+    warnings
+}
+
+/// Returns whether `word` names an option of the command or of any of its subcommands.
+fn has_option(command: &Command, word: &str) -> bool {
+    command.get_arguments().any(|option| is_named(option, word))
+        || command.get_subcommands().any(|subcommand| has_option(subcommand, word))
+}
+
+/// Returns whether `word` is the option, optionally with `=VALUE`.
+fn is_named(option: &Arg, word: &str) -> bool {
+    let name = word.split_once('=').map_or(word, |(name, _)| name);
+    let is_long = option.get_long().is_some_and(|long| name.strip_prefix("--") == Some(long));
+    is_long || option.get_short().is_some_and(|short| name == format!("-{short}"))
+}
+
+/// Returns whether `word` is `-o` with an attached format, such as `-ojson`.
+fn is_format(word: &str) -> bool {
+    word.strip_prefix("-o").is_some_and(|format| Format::from_str(format, false).is_ok())
+}

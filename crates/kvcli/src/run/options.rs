@@ -1,0 +1,146 @@
+//! Reports the global options and the inherited settings that a command would ignore, before the command runs.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _};
+
+use kvd_rest::database::Selection;
+
+use super::{Connect, redis};
+use crate::address;
+use crate::exit::Failure;
+use crate::flags::{Cli, Command, Format, Global, Usage, Use};
+use crate::render::{Consequence, Output};
+
+/// The origin of the settings that a command has no flags for.
+#[derive(Clone, Copy)]
+pub(crate) enum Inherited {
+    /// The variables and the profile.
+    Environment,
+    /// `kvcli shell`, which has already chosen the server.
+    Shell { selection: Option<Selection>, has_tx: bool },
+}
+
+/// Warns of each option that has no effect. `cli` must have only the flags of the command's own line.
+pub(crate) fn check(cli: &Cli, inherited: Inherited, output: &mut Output, connect: Connect<'_>) -> Result<(), Failure> {
+    let usage = cli.command.usage(cli.global.output);
+    let mut warnings = cli.doubts.clone();
+    warnings.extend(ignored_flags(cli, &usage));
+    warnings.extend(ignored_read(cli, &usage, inherited));
+    warnings.extend(ignored_profile(&cli.global, &usage, inherited));
+    warnings.extend(ignored_database(cli, &usage, inherited));
+    warnings.extend(ignored_transaction(cli, &usage, inherited));
+    if warnings.is_empty() {
+        return Ok(());
+    }
+
+    let changes_data = match &cli.command {
+        // Only a terminal gets a question, so a script needs no further request.
+        Command::Redis(arguments) if io::stdin().is_terminal() => !redis::only_reads(&connect()?, &arguments.words),
+        _ => usage.needs_confirmation,
+    };
+    output.doubt(warnings, if changes_data { Consequence::ChangesData } else { Consequence::Harmless })
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = String> {
+    let Global { url, profile, db, tx, read, output, json, quiet: _ } = &cli.global;
+
+    // A command that selects no database covers all databases, so `--db all` is accurate.
+    let has_database = matches!(db, Some(Selection::One(_)));
+    // Every command but `export` either applies or refuses `-o env`.
+    let has_format = *output != Format::Auto && (*output != Format::Env || matches!(cli.command, Command::Export(_)));
+
+    let flags = [
+        ("--url", url.is_some(), usage.url, "does not connect to that server"),
+        ("--profile", profile.is_some(), usage.profile, "does not connect to that server"),
+        ("--db", has_database, usage.db, "is not limited to one database"),
+        ("--tx", tx.is_some(), usage.tx, "does not run inside a transaction"),
+        ("--read", read.is_some(), usage.read, "has no choice of read consistency"),
+        ("--output", has_format, usage.format, "has no output that -o can change"),
+        ("--json", *json, usage.format, "has no output that --json can change"),
+    ];
+    let ignored =
+        flags.into_iter().filter(|(_, is_given, usage, _)| *is_given && matches!(usage, Use::Unused | Use::Escaped));
+    ignored.map(|(flag, _, _, reason)| format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name))
+}
+
+fn ignored_read(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String> {
+    let has_tx = cli.global.tx.is_some() || inherited.has_tx();
+    // A shell can end the transaction, and then applies the option.
+    let reads_in_tx = usage.read == Use::Used && usage.tx == Use::Used && !matches!(cli.command, Command::Shell);
+    (cli.global.read.is_some() && has_tx && reads_in_tx)
+        .then(|| "--read is ignored, because a transaction reads its own snapshot; omit --read".to_owned())
+}
+
+/// Reports that `KVD_URL` hides `KVD_PROFILE`, unless the profile applies anyway because it has that URL.
+fn ignored_profile(global: &Global, usage: &Usage, inherited: Inherited) -> Option<String> {
+    let has_flag = global.url.is_some() || global.profile.is_some();
+    if has_flag || usage.url != Use::Used || matches!(inherited, Inherited::Shell { .. }) {
+        return None;
+    }
+    variable("KVD_URL")?;
+    let name = variable("KVD_PROFILE")?.to_string_lossy().into_owned();
+
+    let profile_of = |global: &Global| address::find(global, variable).ok().and_then(|server| server.profile);
+    let named = profile_of(&Global { profile: Some(name), ..global.clone() });
+    let applies = named.is_some() && named == profile_of(global);
+    (!applies).then(|| {
+        "KVD_PROFILE is ignored, because KVD_URL takes precedence; unset one of them, or pass --url or --profile"
+            .to_owned()
+    })
+}
+
+fn ignored_database(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String> {
+    if cli.global.db.is_some() || !matches!(usage.db, Use::Escaped | Use::FlagOnly) {
+        return None;
+    }
+
+    // The command itself reports an invalid variable or profile.
+    let (source, selection) = match inherited {
+        Inherited::Shell { selection, .. } => ("the shell", selection?),
+        Inherited::Environment => match variable("KVD_DB") {
+            Some(text) => ("KVD_DB", text.to_str()?.parse().ok()?),
+            None if usage.url == Use::Used => {
+                let profile = address::find(&cli.global, variable).ok()?.profile;
+                ("the profile", address::database(&cli.global, profile.as_ref(), variable).ok()??)
+            }
+            None => return None,
+        },
+    };
+    let database = selection.one()?;
+
+    let consequence = match cli.command {
+        Command::Login(_) => format!("does not save it; to save it, add --db {database}"),
+        // A mirror refuses every `--db`.
+        Command::Mirror(_) => "covers all databases; to confirm that, unset KVD_DB".to_owned(),
+        _ => "covers all databases; to confirm that, add --db all".to_owned(),
+    };
+    Some(format!("{source} selects database {database}, but `{}` {consequence}", cli.name))
+}
+
+fn ignored_transaction(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String> {
+    if cli.global.tx.is_some() || usage.tx != Use::Escaped || !inherited.has_tx() {
+        return None;
+    }
+
+    let (source, advice) = match inherited {
+        Inherited::Environment => ("KVD_TX", "unset KVD_TX"),
+        Inherited::Shell { .. } => ("the open transaction", "commit or roll back first"),
+    };
+    Some(format!(
+        "{source} is ignored, because `{}` takes effect at once and cannot be rolled back; {advice}",
+        cli.name
+    ))
+}
+
+impl Inherited {
+    fn has_tx(self) -> bool {
+        match self {
+            Inherited::Environment => variable("KVD_TX").is_some(),
+            Inherited::Shell { has_tx, .. } => has_tx,
+        }
+    }
+}

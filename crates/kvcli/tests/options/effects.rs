@@ -1,0 +1,124 @@
+//! Tests what misplaced, contradictory and ignored options do to the data of a real server.
+
+use kvd_testkit::Server;
+
+use crate::user::User;
+
+/// Starts a server with the key `k` in databases 0 and 1. The profile `one` selects database 1.
+fn start() -> (Server, User) {
+    let server = Server::start();
+    let user = User::at(server.url());
+    user.ok("kvcli set k=zero && kvcli set k=one --db 1 && mkdir -p .config/kvd");
+    user.ok(r#"echo "profile.one = { url = '$KVD_URL', db = 1 }" > .config/kvd/cli.toml"#);
+    (server, user)
+}
+
+#[test]
+fn a_selected_database_prevents_the_replacement_of_all_databases() {
+    let (_server, user) = start();
+    user.ok("kvcli backup create saved && kvcli set k=new");
+
+    for program in ["KVD_DB=1 kvcli", "KVD_DB=0 kvcli", "kvcli --profile one", "kvcli --db 1"] {
+        let text = user.run(&format!("{program} backup restore saved --replace --yes"), 2);
+        assert!(text.contains("covers all databases"), "{text}");
+        assert_eq!(user.ok("kvcli get k"), "new");
+    }
+
+    let text = user.ok("KVD_DB=1 kvcli backup restore saved --replace --yes --db all");
+    assert!(!text.contains("warning"), "{text}");
+    assert_eq!(user.ok("kvcli get k"), "zero");
+}
+
+#[test]
+fn options_must_agree_across_subcommands() {
+    let (_server, user) = start();
+    for line in [
+        "kvcli --url $KVD_URL delete k --profile one",
+        "kvcli --profile one delete k --url $KVD_URL",
+        "kvcli --json delete k -o tsv",
+        "kvcli -oraw delete k --json",
+        "kvcli -o raw delete k -o tsv",
+        "kvcli --db=1 delete k --db 0",
+        "kvcli tx --db 1 begin --db 2",
+        "kvcli --read local get k --read lease",
+        "echo '--db 1 delete k --db 0' | kvcli shell",
+    ] {
+        let text = user.run(line, 2);
+        assert!(text.contains("cannot be used"), "{line}: {text}");
+    }
+
+    assert_eq!(user.ok("kvcli get k"), "zero");
+    assert_eq!(user.ok("kvcli -q --db 1 get k --db 1 -q"), "one");
+    assert_eq!(user.ok("kvcli --json get k -o json"), user.ok("kvcli get k --json"));
+}
+
+#[test]
+fn an_option_after_a_redis_command_is_data_with_a_warning() {
+    let (_server, user) = start();
+    for option in ["--db", "--db=1", "--help", "-h", "--dry-run", "--yes", "-ojson", "-x", "--"] {
+        let text = user.ok(&format!("kvcli redis -q set word {option}"));
+        assert!(text.starts_with(&format!("OK\nwarning: `{option}` follows the Redis command")), "{text}");
+        assert_eq!(user.ok("kvcli get word"), option);
+        assert_eq!(user.ok(&format!("kvcli redis -- set word {option}")), "OK\n");
+    }
+
+    assert_eq!(user.ok("kvcli redis rpush words - -0 -1 -inf -other --other"), "6\n");
+    assert!(user.ok("echo 'redis del k --db 1' | kvcli shell").contains("warning: `--db`"));
+}
+
+#[test]
+fn an_option_in_place_of_a_value_is_data_with_a_warning() {
+    let (_server, user) = start();
+    assert!(user.ok("kvcli set -k a --value --dry-run").contains("write --value=--dry-run"));
+    assert_eq!(user.ok("kvcli get a"), "--dry-run");
+    assert_eq!(user.ok("kvcli set -k a --value=--dry-run --quiet"), "");
+}
+
+#[test]
+fn a_terminal_is_asked_before_data_changes() {
+    let (_server, user) = start();
+    for line in ["kvcli redis del k --db 1", "kvcli delete k --read local", "KVD_DB=1 kvcli access read-only"] {
+        let mut terminal = user.on_terminal(line);
+        terminal.wait_for("continue? [y/N]");
+        terminal.type_in("n\n");
+        assert_eq!(terminal.finish().0.code(), Some(2), "{line}");
+    }
+    assert_eq!(user.ok("kvcli get k && kvcli access"), "zeroread-write\n");
+
+    for line in ["kvcli redis exists k --db 1", "kvcli ping --db 1", "kvcli delete --prefix x --yes --read local"] {
+        let (status, text) = user.on_terminal(line).finish();
+        assert!(status.success() && text.contains("warning: ") && !text.contains("[y/N]"), "{line}: {text}");
+    }
+
+    let mut terminal = user.on_terminal("kvcli redis del k --db 1");
+    terminal.wait_for("continue? [y/N]");
+    terminal.type_in("y\n");
+    assert!(terminal.finish().0.success());
+    user.run("kvcli get k", 1);
+}
+
+#[test]
+fn only_a_setting_without_effect_is_reported() {
+    let (_server, user) = start();
+    let reports = |line: &str| user.ok(line).contains("warning: ");
+
+    assert!(reports("KVD_TX=$(kvcli tx begin) kvcli get k --read local"));
+    assert!(reports("KVD_PROFILE=one kvcli get k"));
+    assert!(!reports("KVD_DB=1 kvcli backup create saved --db all"));
+
+    user.ok(r#"echo "profile.same.url = '$KVD_URL'" > .config/kvd/cli.toml"#);
+    assert!(!reports("KVD_PROFILE=same kvcli get k"));
+}
+
+#[test]
+fn a_shell_checks_each_line() {
+    let (_server, user) = start();
+    let shell =
+        |lines: &str, code| user.run(&format!("printf '{lines}' | kvcli shell --db 1 --read lease --json"), code);
+
+    assert!(!shell(r"ping\nset a=1\nbegin\nget a\nrollback\n", 0).contains("warning"));
+    assert!(shell("ping --db 2", 0).contains("warning: --db is ignored"));
+    assert!(shell("access read-write", 0).contains("warning: the shell selects database 1"));
+    assert!(shell(r"begin\naccess read-write --db all\nrollback", 0).contains("the open transaction is ignored"));
+    assert!(shell("begin --profile one", 2).contains("cannot change the server"));
+}
