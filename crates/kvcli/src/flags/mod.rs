@@ -54,7 +54,7 @@ pub(crate) struct Cli {
     /// The full name of the subcommand, such as `backup list`.
     #[arg(skip)]
     pub(crate) name: String,
-    /// The warnings about words that look like options, but are data.
+    /// The warnings about options that lose their effect because of their place.
     #[arg(skip)]
     pub(crate) doubts: Vec<String>,
 }
@@ -94,12 +94,12 @@ impl Cli {
 
         let names = placement::subcommands(&matches);
         let words = if parser.is_no_binary_name_set() { words } else { &words[1..] };
-        placement::require_agreement(&mut parser, &names, words)?;
+        let mut doubts = placement::overridden_options(&mut parser, &names, words)?;
 
-        let doubts = match &cli.command {
+        doubts.extend(match &cli.command {
             Command::Redis(redis) => placement::options_in_redis_command(redis, words),
             _ => placement::options_in_values(&parser, &names, words),
-        };
+        });
         Ok(Cli { name: names.join(" "), doubts, ..cli })
     }
 }

@@ -14,12 +14,16 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
     successors(matches.subcommand(), |(_, matches)| matches.subcommand()).map(|(name, _)| name).collect()
 }
 
-/// Fails if global options contradict each other across a subcommand. clap checks each side separately, and then keeps the
-/// last value. `words` excludes the program's name.
-pub(super) fn require_agreement(parser: &mut Command, names: &[&str], words: &[OsString]) -> Result<(), clap::Error> {
+/// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
+/// Fails if they name two kinds of server, and returns a warning for each overridden option. `words` excludes the program's name.
+pub(super) fn overridden_options(
+    parser: &mut Command,
+    names: &[&str],
+    words: &[OsString],
+) -> Result<Vec<String>, clap::Error> {
     let has_one_side = !words.iter().take(names.len()).any(|word| word.as_encoded_bytes().starts_with(b"-"));
     if has_one_side {
-        return Ok(());
+        return Ok(Vec::new());
     }
 
     let program = Cli::command().no_binary_name(true).mut_args(|option| option.global(false));
@@ -31,17 +35,20 @@ pub(super) fn require_agreement(parser: &mut Command, names: &[&str], words: &[O
         sides.filter_map(|side| side.get_raw(id)).flatten().map(|value| value.to_string_lossy().into_owned()).collect()
     };
 
+    if !values("url").is_empty() && !values("profile").is_empty() {
+        let message = "the argument '--url <URL>' cannot be used with '--profile <NAME>'";
+        return Err(parser.error(ErrorKind::ArgumentConflict, message));
+    }
+
     let has_two_values = |option: &&Arg| values(option.get_id().as_str()).windows(2).any(|pair| pair[0] != pair[1]);
-    let message = if let Some(name) = options.iter().find(has_two_values).and_then(Arg::get_long) {
-        format!("the argument '--{name}' cannot be used multiple times with different values")
-    } else if !values("url").is_empty() && !values("profile").is_empty() {
-        "the argument '--url <URL>' cannot be used with '--profile <NAME>'".to_owned()
-    } else if !values("json").is_empty() && values("output").iter().any(|format| format != "json") {
-        "the argument '--json' cannot be used with '--output <FORMAT>'".to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(parser.error(ErrorKind::ArgumentConflict, message))
+    let repeated = options.iter().filter(has_two_values).filter_map(Arg::get_long);
+    let mut warnings: Vec<String> = repeated
+        .map(|name| format!("--{name} has different values, and only the last applies; omit the others"))
+        .collect();
+    if !values("json").is_empty() && values("output").iter().any(|format| format != "json") {
+        warnings.push("--output is ignored, because --json takes precedence; omit one of them".to_owned());
+    }
+    Ok(warnings)
 }
 
 /// Gives each subcommand its own copy of the options, so that clap does not merge their values.

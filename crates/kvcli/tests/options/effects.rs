@@ -30,21 +30,23 @@ fn a_selected_database_prevents_the_replacement_of_all_databases() {
 }
 
 #[test]
-fn options_must_agree_across_subcommands() {
+fn options_that_disagree_across_subcommands_are_reported() {
     let (_server, user) = start();
-    for line in [
-        "kvcli --url $KVD_URL delete k --profile one",
-        "kvcli --profile one delete k --url $KVD_URL",
-        "kvcli --json delete k -o tsv",
-        "kvcli -oraw delete k --json",
-        "kvcli -o raw delete k -o tsv",
-        "kvcli --db=1 delete k --db 0",
-        "kvcli tx --db 1 begin --db 2",
-        "kvcli --read local get k --read lease",
-        "echo '--db 1 delete k --db 0' | kvcli shell",
-    ] {
+    for line in ["kvcli --url $KVD_URL delete k --profile one", "kvcli --profile one delete k --url $KVD_URL"] {
         let text = user.run(line, 2);
         assert!(text.contains("cannot be used"), "{line}: {text}");
+    }
+
+    for (line, result, warning) in [
+        ("kvcli --json get k -o tsv", "{", "--output is ignored"),
+        ("kvcli -oraw get k --json", "{", "--output is ignored"),
+        ("kvcli -o json get k -o raw", "zero", "--output has different values"),
+        ("kvcli --db=0 get k --db 1", "one", "--db has different values"),
+        ("kvcli --read local get k --read lease", "zero", "--read has different values"),
+        ("echo '--db 1 get k --db 0' | kvcli shell", "zero", "--db has different values"),
+    ] {
+        let text = user.ok(line);
+        assert!(text.starts_with(result) && text.contains(warning), "{line}: {text}");
     }
 
     assert_eq!(user.ok("kvcli get k"), "zero");
