@@ -46,12 +46,23 @@ pub struct Client {
     /// The value of the `Kvd-Writer` header, if the caller chose one.
     pub(crate) writer: Option<HeaderValue>,
     pub(crate) openings: Openings,
+    /// Whether a watch fails if it cannot resume at its position.
+    pub(crate) resumes_exactly: bool,
 }
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
         let openings = Openings::default();
-        Client { members, scope: None, reads: None, selection: None, revisions: None, writer: None, openings }
+        Client {
+            members,
+            scope: None,
+            reads: None,
+            selection: None,
+            revisions: None,
+            writer: None,
+            openings,
+            resumes_exactly: false,
+        }
     }
 
     /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the

@@ -107,9 +107,11 @@ impl Cursor {
     /// Asks for a `lagged` event, after the server has refused the position with the error `gone`.
     async fn open_at_gap(&mut self, client: &Client, gone: Error) -> Result<Opened, Error> {
         let request = Watch { reports_gaps: true, ..self.request()? };
-        match client.open(verbs::watch(&request, self.last_seen.as_deref())).await {
-            Err(error) if is_gone(&error) || is_unsupported(&error) => {}
-            opened => return opened,
+        if !client.resumes_exactly {
+            match client.open(verbs::watch(&request, self.last_seen.as_deref())).await {
+                Err(error) if is_gone(&error) || is_unsupported(&error) => {}
+                opened => return opened,
+            }
         }
 
         // The watch cannot continue. If the server has another store, that is the better explanation.

@@ -79,6 +79,15 @@ pub struct Watch {
 }
 
 impl Client {
+    /// Returns a client whose watches fail with status 410 if they cannot reconnect without a gap, as after a restart of the
+    /// server. A watch that falls behind while it is connected still reports [`Watched::Lagged`].
+    #[must_use]
+    pub fn resuming_exactly(&self) -> Client {
+        let mut client = self.clone();
+        client.resumes_exactly = true;
+        client
+    }
+
     /// Like [`watch`](Client::watch), but also reports the edits of collections.
     pub fn watch_all_types(&self, options: WatchOptions) -> TypedWatch {
         TypedWatch::new(Watch::early(self, Content::AllTypes, options).spawned())

@@ -71,7 +71,8 @@ pub(crate) struct Lock {
 /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
 /// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
 ///
-/// If changes may have been missed, because the server has restarted or the watch has fallen behind, kvcli exits with 5.
+/// If kvcli cannot reconnect without missing changes, as after a restart of the server, it exits with 5. If it falls behind
+/// while it is connected, it prints a warning and continues.
 ///
 /// With COMMAND, kvcli runs it once for each burst of changes, and never twice at the same time. COMMAND reads the
 /// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
@@ -106,7 +107,7 @@ pub(crate) struct Watch {
     #[arg(long, conflicts_with = "from")]
     pub(crate) initial: bool,
 
-    /// Print a warning and continue if changes were missed; a watch with COMMAND always continues
+    /// Print a warning and continue if changes were missed while reconnecting; a watch with COMMAND always continues
     #[arg(long)]
     pub(crate) allow_gaps: bool,
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use kvd_client::{Error, Revision, TypedCommit, TypedWatched, WatchLagged, WatchOptions, blocking};
+use kvd_client::{Error, Revision, StatusCode, TypedCommit, TypedWatched, WatchLagged, WatchOptions, blocking};
 use kvd_types::Database;
 
 use super::Connection;
@@ -24,7 +24,7 @@ pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch
     Ok(Box::new(client.open_watch_all_types(options)?))
 }
 
-/// Prints changes until the process is interrupted, standard output is closed, or changes are missed.
+/// Prints changes until the process is interrupted, standard output is closed, or the watch cannot resume.
 pub(super) fn watch(
     client: &Connection,
     output: &mut Output,
@@ -33,20 +33,26 @@ pub(super) fn watch(
 ) -> Result<Exit, Failure> {
     let database = client.selected_database().unwrap_or_default();
     let client = client.require_no_tx("a watch")?;
+    let client = if arguments.allow_gaps { client.clone() } else { client.resuming_exactly() };
 
-    for event in open(client, prefix, arguments)? {
-        match event? {
+    for event in open(&client, prefix, arguments)? {
+        match event.map_err(explain)? {
             TypedWatched::Initial(initial) => render::initial_key(output, database, &initial)?,
             TypedWatched::InitialEnd(_) => output.out.flush()?,
             TypedWatched::Commit(commit) => print(output, database, &commit)?,
-            TypedWatched::Lagged(lagged) if arguments.allow_gaps => output.warn(describe_gap(lagged))?,
-            TypedWatched::Lagged(lagged) => {
-                return Err(Failure::new(Exit::Conflict, anyhow::anyhow!(describe_gap(lagged))).hint(GAP_HINT));
-            }
+            TypedWatched::Lagged(lagged) => output.warn(describe_gap(lagged))?,
             other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
         }
     }
     Ok(Exit::Ok)
+}
+
+fn explain(error: Error) -> Failure {
+    if error.status() != Some(StatusCode::GONE) {
+        return error.into();
+    }
+    let error = anyhow::Error::from(error).context("the watch cannot resume, so changes were missed");
+    Failure::new(Exit::Conflict, error).hint(GAP_HINT)
 }
 
 fn describe_gap(WatchLagged { revision, oldest }: WatchLagged) -> String {

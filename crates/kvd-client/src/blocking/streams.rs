@@ -6,6 +6,12 @@ use crate::cursor::Content;
 use crate::{Delivery, Error, Subscriber, TypedWatch, TypedWatched, Watch, WatchOptions, Watched};
 
 impl Client {
+    /// See [`crate::Client::resuming_exactly`].
+    #[must_use]
+    pub fn resuming_exactly(&self) -> Client {
+        Client { client: self.client.resuming_exactly(), ..self.clone() }
+    }
+
     /// Returns an endless iterator over the changes after this call. It is like [`open_watch`](Client::open_watch), but
     /// leaves errors to the iterator. After an error, the next call tries to resume the watch.
     pub fn watch(&self, options: WatchOptions) -> impl Iterator<Item = Result<Watched, Error>> {
