@@ -13,7 +13,7 @@ const TYPING_PAUSE_MS = 150;
  */
 export function PrefixField({ route, onLeave }) {
   const input = /** @type {Ref<HTMLInputElement>} */ (useRef(null));
-  const typed = useRef({ prefix: /** @type {Bytes | null} */ (null), timer: 0, route }).current;
+  const typed = useRef({ prefix: /** @type {Bytes | null} */ (null), timer: 0, route, isLeaving: false }).current;
   const [error, setError] = useState("");
   typed.route = route;
 
@@ -25,6 +25,13 @@ export function PrefixField({ route, onLeave }) {
     input.current.value = escapeKey(route.prefix);
     setError("");
   }, [toBase64Url(route.prefix)]);
+  // The route follows the URL in a later task. Leaving before that would focus a list that is about to be replaced.
+  const leaveIfCurrent = () => {
+    if (!typed.isLeaving || (typed.prefix && compare(typed.prefix, typed.route.prefix))) return;
+    typed.isLeaving = false;
+    onLeave?.();
+  };
+  useLayoutEffect(leaveIfCurrent, [toBase64Url(route.prefix)]);
   useLayoutEffect(() => () => clearTimeout(typed.timer), []);
   useShortcuts({
     "/"() {
@@ -50,11 +57,9 @@ export function PrefixField({ route, onLeave }) {
   const onKeyDown = (/** @type {KeyboardEvent} */ event) => {
     if (event.key !== "Enter" && event.key !== "ArrowDown") return;
     event.preventDefault();
-    // The route changes in a later task, and the caller must see the new prefix.
-    const before = location.hash;
     search();
-    if (location.hash === before) onLeave?.();
-    else addEventListener("hashchange", () => onLeave?.(), { once: true });
+    typed.isLeaving = true;
+    leaveIfCurrent();
   };
   return html`
     <div class="search">
