@@ -32,6 +32,24 @@ test("the Overview plots samples, and links to hot keys and slow requests", asyn
   });
 });
 
+test("the Overview shows the keys, the size of all values, and the totals of get, set and delete", async (t) => {
+  const server = await startServer(t);
+  for (const key of ["a", "b", "c", "d"]) await server.set(key, "12345");
+  await server.kvcli("get", "a,b");
+  await server.kvcli("delete", "d");
+  await inTab(server, { hash: "#overview" }, async (page) => {
+    const figures = () => region(page, "Totals").locator(".figures > span").allTextContents();
+    await eventually(async () =>
+      assert.deepEqual(await figures(), ["3 keys", "15 B of values", "2 gets", "4 sets", "1 deletes"]),
+    );
+
+    await server.set("a", "1");
+    await eventually(async () =>
+      assert.deepEqual(await figures(), ["3 keys", "11 B of values", "2 gets", "5 sets", "1 deletes"]),
+    );
+  });
+});
+
 test("Live shows the changes under a prefix, pauses, and reports a gap", async (t) => {
   const server = await startServer(t, "--in-memory");
   await inTab(server, { hash: `#live?prefix=${encode("jobs/")}`, failures: /net::ERR_|410|503/ }, async (page) => {

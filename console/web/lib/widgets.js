@@ -58,6 +58,14 @@ export const Facts = ({ facts }) => html`
     )}
   </dl>`;
 
+/** @param {{ figures: Record<string, string> }} props */
+export const Figures = ({ figures }) => html`
+  <p class="figures totals">
+    ${Object.entries(figures).map(
+      ([name, figure]) => html`<span class="series-0"><b>${figure}</b> <span class="quiet">${name}</span></span>`,
+    )}
+  </p>`;
+
 /**
  * A column whose name ends with "#" is aligned as numbers.
  * @param {{ columns: string[], rows: Children[][], empty?: string }} props

@@ -2,7 +2,7 @@
 
 import { count, microseconds, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
-import { Card, Table } from "../lib/widgets.js";
+import { Card, Figures, Table } from "../lib/widgets.js";
 
 /**
  * `scope` is the ID of the member whose activity the other cards show, or 0 for the whole cluster.
@@ -45,11 +45,7 @@ export function ClusterCard({ members, stats, isPartitioned, error, scope, onSco
     </select>`;
   return html`
     <${Card} title="Cluster" span="full" error=${error} aside=${chooser}>
-      <p class="figures totals">
-        ${Object.entries(figures).map(
-          ([name, figure]) => html`<span class="series-0"><b>${figure}</b> <span class="quiet">${name}</span></span>`,
-        )}
-      </p>
+      <${Figures} figures=${figures} />
       ${
         !error &&
         sorted.map(

@@ -1,11 +1,11 @@
-// The Overview: the last 15 minutes, the hot keys and the slow requests of a server or of a whole cluster, and the disk.
+// The Overview: the totals, the last 15 minutes, the hot keys and the slow requests of a server or a cluster, and the disk.
 
 import { hasStatus, request, requestJson } from "../lib/api.js";
 import { keyOf } from "../lib/bytes.js";
 import { clock, compact, count, microseconds, milliseconds, percent, plural, rate, size } from "../lib/format.js";
 import { useAction, usePoll, useRequest } from "../lib/hooks.js";
 import { html, useMemo, useState } from "../lib/preact.js";
-import { Card, Facts, KeyLink, KeyName, LoadError, Outcome, Table } from "../lib/widgets.js";
+import { Card, Facts, Figures, KeyLink, KeyName, LoadError, Outcome, Table } from "../lib/widgets.js";
 import { useActivity, useKeyCounts } from "./activity.js";
 import { ClusterCard } from "./cluster.js";
 import { Plot } from "./plot.js";
@@ -91,6 +91,7 @@ export function OverviewView({ info, access, health }) {
         html`<${ClusterCard} members=${activity.members} stats=${stats.error ? undefined : stats.data} error=${error}
         isPartitioned=${isPartitioned} scope=${scope} onScope=${setChosen} />`
       }
+      <${Totals} ...${stats} isOfMember=${isCluster && !isPartitioned} />
       ${charts.map(
         (chart) => html`<${Plot} chart=${chart} isStale=${isStale} note=${isStale ? "no current data" : notes[chart.title]}
           samples=${chart.title === "Keys" && isPartitioned && isTotal ? keyCounts : samples} />`,
@@ -99,6 +100,20 @@ export function OverviewView({ info, access, health }) {
       <${Disk} ...${stats} note=${isCluster && "of the member that serves this page"} />
       <${SlowRequests} members=${responding} isCluster=${isCluster} canClear=${access.isAdmin} />
     </main>`;
+}
+
+/** @param {{ data?: Api.Stats, error?: Error, isOfMember?: boolean }} props */
+function Totals({ data, error, isOfMember }) {
+  const stats = error ? undefined : data;
+  const figures = {
+    keys: count(stats?.keys),
+    "of values": size(stats?.value_bytes),
+    gets: count(stats?.operations.get),
+    sets: count(stats?.operations.set),
+    deletes: count(stats?.operations.delete),
+  };
+  const note = `operations since the start${isOfMember ? ", on the member that serves this page" : ""}`;
+  return html`<${Card} title="Totals" span="full" error=${error} note=${note}><${Figures} figures=${figures} /><//>`;
 }
 
 /**
