@@ -25,7 +25,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::select;
 use kvd_rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
-    ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
+    ListAnswer, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
     TransactionAnswer, TtlAnswer, WhoamiAnswer, WhoamiDetails,
 };
 use kvd_rest::transaction::Mode;
@@ -341,7 +341,25 @@ impl Client {
     /// Returns an iterator over the pages of a key listing. It stops after the first error. See
     /// [`crate::Client::pages`].
     pub fn pages(&self, options: ListOptions) -> impl Iterator<Item = Result<ListAnswer, Error>> {
-        let mut pages = Some(self.client.pages(options));
+        self.iterate_pages(self.client.pages(options))
+    }
+
+    /// See [`crate::Client::page_after`].
+    pub fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<Listing, Error> {
+        self.read(self.client.page_after(options, after))
+    }
+
+    /// Like [`pages`](Client::pages), but starts after a key. See [`crate::Client::pages_after`].
+    pub fn pages_after(
+        &self,
+        options: ListOptions,
+        after: impl AsRef<[u8]>,
+    ) -> impl Iterator<Item = Result<ListAnswer, Error>> {
+        self.iterate_pages(self.client.pages_after(options, after))
+    }
+
+    fn iterate_pages(&self, pages: crate::Pages) -> impl Iterator<Item = Result<ListAnswer, Error>> {
+        let mut pages = Some(pages);
         std::iter::from_fn(move || {
             let page = self.read(pages.as_mut()?.next_page()).transpose();
             if !matches!(page, Some(Ok(_))) {

@@ -11,8 +11,9 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
 use kvd_rest::access::KVD_WRITER;
 use kvd_rest::body::{
-    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
-    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, WhoamiDetails, decode_revisions,
+    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Listing, Message,
+    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, WhoamiDetails,
+    decode_revisions,
 };
 use kvd_rest::database::Selection;
 use kvd_rest::reads::Reads;
@@ -182,6 +183,24 @@ impl Client {
     /// Returns a pager over a key listing. A key that exists throughout the listing is returned exactly once.
     pub fn pages(&self, options: ListOptions) -> Pages {
         Pages { client: self.clone(), options, next: Next::First }
+    }
+
+    /// Returns one page of the keys that follow `after` in byte order, with their types. The key `after` need not exist or
+    /// have the prefix. With a delimiter, a common prefix is listed only if it sorts after that key.
+    ///
+    /// The page is sorted regardless of [`ListOptions::sorted`]. To continue, pass its last key or common prefix to this method,
+    /// or pass its cursor to [`page`](Client::page) with `sorted` set.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with the code `bad-query` if the server is too old to start a listing after a key.
+    pub async fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<Listing, Error> {
+        self.call_merged(request::page_after(options, &named(&after)?)?).await
+    }
+
+    /// Returns a pager over the keys that follow `after` in byte order. See [`page_after`](Client::page_after).
+    pub fn pages_after(&self, options: ListOptions, after: impl AsRef<[u8]>) -> Pages {
+        let options = ListOptions { sorted: true, ..options };
+        Pages { client: self.clone(), options, next: Next::After(after.as_ref().to_vec()) }
     }
 
     /// Returns the server's statistics.
@@ -414,6 +433,7 @@ pub struct Pages {
 #[derive(Clone, Debug)]
 enum Next {
     First,
+    After(Vec<u8>),
     At(String),
     Ended,
 }
@@ -424,12 +444,14 @@ impl Pages {
     /// # Errors
     /// After any [`Error`], the next call requests the same page again.
     pub async fn next_page(&mut self) -> Result<Option<ListAnswer>, Error> {
-        let cursor = match &self.next {
-            Next::First => None,
-            Next::At(cursor) => Some(cursor.as_str()),
+        let request = match &self.next {
+            Next::First => request::page(&self.options, None)?,
+            Next::After(key) => request::page_after(&self.options, &named(key)?)?,
+            Next::At(cursor) => request::page(&self.options, Some(cursor))?,
             Next::Ended => return Ok(None),
         };
-        let page = self.client.page(&self.options, cursor).await?;
+
+        let page: ListAnswer = self.client.call_merged(request).await?;
         self.next = page.cursor.clone().map_or(Next::Ended, Next::At);
         Ok(Some(page))
     }

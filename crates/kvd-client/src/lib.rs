@@ -77,7 +77,7 @@
 //! | Select a database | [`database`](Client::database), or [`all_databases`](Client::all_databases) for backups |
 //! | Watch for changes | [`open_watch`](Client::open_watch), [`open_watch_all_types`](Client::open_watch_all_types) |
 //! | Read the current keys, and then their changes | [`watch_with_initial`](Client::watch_with_initial) |
-//! | List keys | [`pages`](Client::pages) |
+//! | List keys | [`pages`](Client::pages), or [`pages_after`](Client::pages_after) to start after a key |
 //! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
 //! | Use old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
 //! | Observe a server | [`samples`](Client::samples), [`hot_keys`](Client::hot_keys), [`slow_log`](Client::slow_log) |

@@ -112,6 +112,17 @@ pub(crate) fn page(options: &ListOptions, cursor: Option<&str>) -> Result<Outgoi
     Ok(reported(asking(Method::GET, url)))
 }
 
+/// Builds the request for the first page of a sorted listing that starts after a key.
+pub(crate) fn page_after(options: &ListOptions, after: &Key<'_>) -> Result<Outgoing, Error> {
+    let ListOptions { prefix, limit, values, delimiter, .. } = options;
+    check_prefix(prefix)?;
+
+    let mut url = query::for_sorted_list(prefix, delimiter.as_deref(), *limit, None, *values);
+    url.push('&');
+    query::push_key(&mut url, "after", after.as_bytes());
+    Ok(reported(asking(Method::GET, url)))
+}
+
 /// Builds a request that deletes all keys starting with `prefix`. An empty prefix deletes every key.
 pub(crate) fn delete_all(prefix: &[u8]) -> Result<Outgoing, Error> {
     check_prefix(prefix)?;

@@ -235,12 +235,13 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Builds a list command. The list is sorted if the query has `sort=key` or a delimiter.
+    /// Builds a list command. The list is sorted if the query has `sort=key`, a delimiter or a key to start after.
     pub(crate) fn take_list(&mut self) -> Result<Command<'a>, Problem> {
         let prefix = self.take_key("prefix", "prefix_b64")?.unwrap_or(Key::empty());
         let limit = self.take("limit").as_deref().map_or(Ok(LIST_ITEMS_DEFAULT), parse_limit)?;
         let values = self.take("values").as_deref().map_or(Ok(ListValues::default()), parse_values)?;
         let cursor = self.take("cursor");
+        let after = self.take_key("after", "after_b64")?;
         let is_sorted = self.take_sort()?;
         let delimiter = self.take("delimiter").map(|text| key_of(text, "delimiter")).transpose()?;
         if delimiter.as_ref().is_some_and(Key::is_empty) {
@@ -250,12 +251,14 @@ impl<'a> Query<'a> {
         // The server may answer an unsorted list with a prefix in key order, and then returns the cursor of a sorted list.
         let continues_sorted =
             !prefix.is_empty() && cursor.as_ref().is_some_and(|text| text.starts_with(&[SORTED_CURSOR]));
-        if !is_sorted && delimiter.is_none() && !continues_sorted {
+        if !is_sorted && delimiter.is_none() && after.is_none() && !continues_sorted {
             let cursor = cursor.as_deref().map(parse_cursor).transpose()?;
             return Ok(Command::List(List { prefix, limit, cursor, values }));
         }
 
-        let (after, rest) = cursor.as_deref().map(parse_sorted_cursor).transpose()?.unzip();
+        // A client may repeat `after` with each cursor, so the page starts after both positions.
+        let (last_listed, rest) = cursor.as_deref().map(parse_sorted_cursor).transpose()?.unzip();
+        let after = after.max(last_listed);
         Ok(Command::ListSorted(ListSorted { prefix, delimiter, limit, after, rest: rest.flatten(), values }))
     }
 

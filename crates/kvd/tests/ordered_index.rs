@@ -110,6 +110,11 @@ fn check_listings(server: &Server) {
     let folders: BTreeSet<_> = (0..40).map(|number| format!("f{number}/")).collect();
     assert_eq!(list(server, "delimiter=/", None), Vec::from_iter(folders));
 
+    assert_eq!(list(server, "prefix=f7/&after=f7/0047", None), expected("f7/")[2..]);
+    assert_eq!(list(server, "prefix=f7/&after=a", None), expected("f7/"));
+    assert!(list(server, "prefix=f7/&after=f70", None).is_empty());
+    assert_eq!(list(server, "delimiter=/&after=f7/0047", None), ["f8/", "f9/"]);
+
     assert_eq!(sorted(export(server, "f1 --unsorted")), expected("f1"));
     assert_eq!(export(server, "f1"), expected("f1"));
 

@@ -157,3 +157,11 @@ async fn ttl_is_sent_and_received_in_a_header() {
     let value = Client::new(&server.url).unwrap().get("k").await.unwrap().unwrap();
     assert_eq!(value.meta.ttl_ms, Some(29_000));
 }
+
+/// A server rejects parameters that it does not know, so an older server cannot return the wrong page.
+#[tokio::test]
+async fn key_to_start_after_is_sent_as_a_parameter() {
+    let server = MockServer::start(vec![vec![Reaction::Close]]);
+    let _ = Client::new(&server.url).unwrap().page_after(&kvd_client::ListOptions::default(), b"\xff").await;
+    assert_eq!(server.seen.recv().unwrap().line, "GET /v1/keys?sort=key&values=meta&after_b64=_w HTTP/1.1");
+}

@@ -142,7 +142,7 @@ pub(crate) static ROUTES: &[Route] = &[
             endpoint(Method::GET, "list", "list keys, optionally sorted or grouped", request::list)
                 .in_transaction()
                 .read()
-                .fields(&["Prefix", "Sort", "Delimiter", "Limit", "Cursor", "Values", "Enc"])
+                .fields(&["Prefix", "Sort", "Delimiter", "After", "Limit", "Cursor", "Values", "Enc"])
                 .success_responses(&[done("Page")], &[409, 410, 422]),
             endpoint(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
                 .db(DbField::Keys)

@@ -72,18 +72,21 @@ pub struct MergedPage {
     pub bytes: usize,
 }
 
-/// Executes an authorized list command, starting at `cursor`.
+/// Executes an authorized list command, starting at `cursor` or at the command's own position, whichever is later.
 pub(crate) fn list_partitions<'a>(
     store: &'a Rc<Partitioned>,
     cx: &'a Context<'_>,
     command: Command<'static>,
-    cursor: ListCursor,
+    mut cursor: ListCursor,
 ) -> LocalBoxFuture<'a, Result<MergedPage, StoreError>> {
     Box::pin(async move {
         let is_sorted = matches!(command, Command::ListSorted(_));
         let (prefix, delimiter, limit, values) = match command {
             Command::List(List { prefix, limit, values, .. }) => (prefix, None, limit, values),
-            Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => {
+            Command::ListSorted(ListSorted { prefix, delimiter, limit, values, after, .. }) => {
+                // The key in a cursor names no database, and keys of different databases are not ordered by their bytes.
+                let last_listed = cursor.after.map(|key| key.in_database(prefix.database()));
+                cursor.after = after.max(last_listed);
                 (prefix, delimiter, limit, values)
             }
             other => unreachable!("expected a list command: {other:?}"),

@@ -26,6 +26,7 @@ mod history;
 mod hostile;
 mod keys;
 mod large_strings;
+mod list_after;
 mod lowered_limits;
 mod members;
 mod memory;
