@@ -14,6 +14,7 @@ mod hints;
 mod initial;
 mod interrupted;
 mod jobs;
+mod list_ranges;
 mod live;
 mod members;
 mod options;

@@ -103,6 +103,8 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("list", &["--values"], "`kvcli get --prefix PREFIX` prints keys with their values"),
     ("list", &["--count"], "to count keys, use `kvcli list PREFIX | wc -l`"),
     ("list", &["--prefix"], "pass the prefix without a flag: `kvcli list PREFIX`"),
+    ("list", &["--start-after", "--start", "--from", "--from-key", "--cursor"], "use `--after KEY`"),
+    ("txn", &["--read-only", "--readonly"], "to start a read-only transaction, use `kvcli tx begin --read-only`"),
     ("watch", &["--prefix"], "pass the prefix without a flag: `kvcli watch PREFIX`"),
     ("export", &["--prefix"], "pass the prefix without a flag: `kvcli export PREFIX`"),
     (
@@ -319,6 +321,8 @@ mod tests {
             ("get a --weird", ""),
             ("put a=1 --ex=60", "use `--ttl 60s`; other units are ms, m, h and d"),
             ("list --prefix a", "pass the prefix without a flag: `kvcli list PREFIX`"),
+            ("list --start-after a", "use `--after KEY`"),
+            ("txn --read-only", "to start a read-only transaction, use `kvcli tx begin --read-only`"),
             ("incr n --by 5", "put the number after the key: `kvcli incr KEY 5`"),
             ("ttl k 5m", "to set a TTL, use `kvcli expire KEY 5m`"),
             ("rollback k 3", "pass the revision with --to: `kvcli rollback KEY --to 3`"),

@@ -264,6 +264,14 @@ pub(crate) struct List {
     #[arg(long)]
     pub(crate) sort: bool,
 
+    /// Start after KEY, which need not exist; implies --sort; escapes: \\ \n \t \xHH
+    #[arg(long, value_name = "KEY")]
+    pub(crate) after: Option<OsString>,
+
+    /// List at most this many keys and groups; implies --sort
+    #[arg(short = 'n', long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) limit: Option<u64>,
+
     /// End each key with a NUL byte instead of a newline, without escapes
     #[arg(short = '0', long = "null", conflicts_with_all = ["output", "json"])]
     pub(crate) null: bool,

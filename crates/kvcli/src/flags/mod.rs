@@ -231,8 +231,8 @@ Examples:
 
     /// List all keys, or the keys that start with PREFIX
     ///
-    /// Keys are unordered unless --sort or --delimiter is given. A key that exists throughout the listing appears
-    /// exactly once, even with concurrent writes.
+    /// Keys are unordered unless --sort, --delimiter, --after or --limit is given. A key that exists throughout the listing
+    /// appears exactly once, even with concurrent writes.
     ///
     /// To pass the keys to get, exists or delete, use -0 and `--keys-from - -0`. Do not pass them as arguments, as xargs
     /// does: an argument is split at commas, so the command could read or delete other keys.
@@ -243,6 +243,7 @@ Examples:
 Examples:
   kvcli list
   kvcli list user: --sort
+  kvcli list user: --after user:42 -n 20     list the next 20 keys
   kvcli list photos/ --delimiter /           list keys like the entries of a directory
   kvcli list -0 | grep -z draft | kvcli get --keys-from - -0"
     )]

@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
 use kvd_client::{Key, ListOptions};
-use kvd_types::LIST_ITEMS_MAX;
 use kvd_types::text::lines;
 
 use super::{Files, base64, commas, key, name};
+use crate::escape::{EscapeStyle, unescape};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Keys, List};
 use crate::syntax;
@@ -88,15 +88,32 @@ pub(crate) fn delimiter(argument: Option<&OsStr>) -> Result<Option<Vec<u8>>, Fai
     Ok(Some(syntax::key(text.as_bytes())?))
 }
 
-/// Builds the request options for `list`.
-pub(crate) fn list(arguments: &List) -> Result<ListOptions, Failure> {
-    Ok(ListOptions {
+/// The keys that `list` prints.
+pub(crate) struct ListRange {
+    pub(crate) options: ListOptions,
+    pub(crate) after: Option<Key<'static>>,
+    /// The maximum number of keys and groups on all pages together.
+    pub(crate) limit: Option<u64>,
+}
+
+/// Parses the arguments of `list`.
+pub(crate) fn list(arguments: &List) -> Result<ListRange, Failure> {
+    let after = arguments.after.as_deref().map(listed_key).transpose()?;
+    let options = ListOptions {
         prefix: prefix(arguments.prefix.as_deref())?,
-        limit: Some(LIST_ITEMS_MAX),
-        sorted: arguments.sort,
+        // Continuing an unsorted listing after its last key would skip some keys and repeat others.
+        sorted: arguments.sort || after.is_some() || arguments.limit.is_some(),
         delimiter: delimiter(arguments.delimiter.as_deref())?,
         ..ListOptions::default()
-    })
+    };
+    Ok(ListRange { options, after, limit: arguments.limit })
+}
+
+/// Parses the value of `--after`, which is a key as `list` prints it or as other commands take it.
+fn listed_key(argument: &OsStr) -> Result<Key<'static>, Failure> {
+    let text = argument.as_bytes();
+    let bytes = unescape(text, EscapeStyle::Tsv).or_else(|_| unescape(text, EscapeStyle::Argument));
+    key(bytes.map_err(|error| Failure::usage(format!("--after: {error}")))?)
 }
 
 fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {

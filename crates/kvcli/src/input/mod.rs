@@ -40,7 +40,7 @@ pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::FileOptions;
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{Record, Records, format_by_name};
-pub(crate) use keys::{delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
+pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment, prefix_expiry};
 pub(crate) use omitted::{Partial, SkippedCounts};

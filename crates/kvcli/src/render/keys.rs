@@ -18,7 +18,7 @@ pub(crate) enum Listed {
 }
 
 impl Listed {
-    fn name(&self) -> &[u8] {
+    pub(crate) fn name(&self) -> &[u8] {
         match self {
             Listed::Key(item, _) => item.key.as_bytes(),
             Listed::Folder(prefix) => prefix.as_bytes(),

@@ -227,8 +227,8 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             modify::persist(&connect()?, output, &key, &arguments.many)?
         }
         Command::List(arguments) => {
-            let options = input::list(arguments)?;
-            read::list(&connect()?, output, options, arguments.null)?
+            let range = input::list(arguments)?;
+            read::list(&connect()?, output, range, arguments.null)?
         }
         Command::Head(arguments) => {
             let key = input::one_key(&arguments.words.0)?;

@@ -6,10 +6,13 @@ use kvd_client::{
     Found, GetItem, Key, ListItem, ListOptions, ListValues, Listing, MultiGetAnswer, Revision, ValueType,
 };
 use kvd_rest::body::{Format, Message};
+use kvd_types::LIST_ITEMS_MAX;
 
 use super::selection::{self, report_missing};
 use super::{Connection, nothing_to_do, print_document};
+use crate::escape::escape;
 use crate::exit::{Exit, Failure};
+use crate::input::ListRange;
 use crate::render::{self, Output, View};
 
 pub(super) fn get(
@@ -176,14 +179,17 @@ pub(super) fn head(client: &Connection, output: &mut Output, key: Key<'static>) 
 pub(super) fn list(
     client: &Connection,
     output: &mut Output,
-    options: ListOptions,
+    mut range: ListRange,
     null: bool,
 ) -> Result<Exit, Failure> {
     let keys_alone = null || matches!(output.view, View::Piped | View::Raw);
-    let values = if keys_alone { ListValues::None } else { ListValues::Meta };
-    let no_match = selection::no_match(&options.prefix);
-    let glob_hint = glob_hint(&options.prefix);
-    let pages = client.pages_with_types(ListOptions { values, ..options });
+    range.options.values = if keys_alone { ListValues::None } else { ListValues::Meta };
+    let no_match = match &range.after {
+        Some(after) => format!("there are no matching keys after `{}`", escape(after.as_bytes())),
+        None => selection::no_match(&range.options.prefix),
+    };
+    let glob_hint = glob_hint(&range.options.prefix);
+    let pages = pages(client, range);
     if output.view == View::Json {
         return list_as_one_document(pages, output, glob_hint);
     }
@@ -193,10 +199,12 @@ pub(super) fn list(
         render::key_heading(out, output.colour)?;
     }
 
-    let mut is_empty = true;
-    for page in pages {
-        for entry in render::in_order(page?) {
-            is_empty = false;
+    let mut last = None;
+    let mut has_more = false;
+    for listing in pages {
+        let listing = listing?;
+        has_more = listing.page.cursor.is_some();
+        for entry in render::in_order(listing) {
             match output.view {
                 _ if null => render::key_null(out, &entry)?,
                 View::Human | View::Table => render::key_columns(out, &entry)?,
@@ -205,9 +213,17 @@ pub(super) fn list(
                 View::Piped => render::key_line(out, &entry)?,
                 View::Json | View::Ndjson => render::document(out, &render::key_json(&entry)?)?,
             }
+            last = Some(entry);
         }
     }
 
+    let is_empty = last.is_none();
+    if let Some(last) = last.filter(|_| has_more && output.view.is_human_readable()) {
+        output.note(format_args!(
+            "more keys follow; continue with --after {}",
+            selection::prefix_argument(last.name())
+        ))?;
+    }
     if is_empty && output.view.is_human_readable() {
         output.note(no_match)?;
     }
@@ -217,13 +233,37 @@ pub(super) fn list(
     Ok(Exit::Ok)
 }
 
+/// Returns the pages of a range. The last page has a cursor if the range's limit has left out keys.
+fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<Listing, kvd_client::Error>> {
+    let ListRange { mut options, mut after, limit } = range;
+    let mut remaining = limit.unwrap_or(u64::MAX);
+    let mut next = Some(None::<String>);
+
+    std::iter::from_fn(move || {
+        let cursor = next.take().filter(|_| remaining > 0)?;
+        options.limit = Some(remaining.min(LIST_ITEMS_MAX as u64) as usize);
+        let listing = match after.take() {
+            Some(after) => client.page_after(&options, after),
+            None => client.page_with_types(&options, cursor.as_deref()),
+        };
+
+        if let Ok(Listing { page, .. }) = &listing {
+            let count = page.items.len() + page.prefixes.as_ref().map_or(0, Vec::len);
+            remaining = remaining.saturating_sub(count as u64);
+            next = page.cursor.clone().map(Some);
+        }
+        Some(listing)
+    })
+}
+
 /// Returns the command that lists the keys, if a prefix looks like a glob pattern.
 fn glob_hint(prefix: &[u8]) -> Option<String> {
     let command = selection::listing_command(prefix)?;
     Some(format!("`list` takes a prefix, not a pattern; use `{command}`"))
 }
 
-/// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest.
+/// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest, and the cursor of
+/// the last page.
 fn list_as_one_document(
     mut pages: impl Iterator<Item = Result<Listing, kvd_client::Error>>,
     output: &mut Output,
@@ -234,6 +274,7 @@ fn list_as_one_document(
     };
     for page in pages {
         let Listing { page, types, .. } = page?;
+        answer.page.cursor = page.cursor;
         answer.types.extend(types);
         answer.page.items.extend(page.items);
         if let Some(prefixes) = page.prefixes {
@@ -241,7 +282,6 @@ fn list_as_one_document(
         }
     }
 
-    answer.page.cursor = None;
     output.json(&answer.encode(Format::Json, false))?;
 
     let is_empty = answer.page.items.is_empty() && answer.page.prefixes.as_ref().is_none_or(Vec::is_empty);

@@ -78,8 +78,8 @@ pub(super) fn listing_command(text: &[u8]) -> Option<String> {
     })
 }
 
-/// Returns a prefix as it must be typed in a shell.
-fn prefix_argument(prefix: &[u8]) -> String {
+/// Returns a key or a prefix as it must be typed in a shell.
+pub(super) fn prefix_argument(prefix: &[u8]) -> String {
     let argument = match escape_as(prefix, EscapeStyle::Argument) {
         text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
         text => text,
