@@ -95,12 +95,13 @@ async function collectionOf(response) {
  */
 async function readByType(place, { length = PART_BYTES, revision, signal }) {
   const options = { query: { rev: revision }, signal };
-  const { headers } = await requestKey("k64", place, { ...options, method: "HEAD" }).catch((error) => {
+  const { headers, status } = await requestKey("k64", place, { ...options, method: "HEAD" }).catch((error) => {
     if (hasStatus(error, 404)) throw error;
     // A response to HEAD has no body, so only the failure of the following GET can give the reason.
-    return { headers: new Headers() };
+    return { headers: new Headers(), status: error.status };
   });
-  if (headers.has("Kvd-Type")) return readMembers(place, { revision, signal }).then(collectionOf);
+  // Caches such as nginx and Varnish forward HEAD as GET, which fails with 409 for a collection.
+  if (headers.has("Kvd-Type") || status === 409) return readMembers(place, { revision, signal }).then(collectionOf);
 
   const range = headers.get("Content-Length") === "0" ? undefined : { Range: `bytes=0-${length - 1}` };
   // The value can have become empty, and a proxy can have removed the length.

@@ -1,6 +1,7 @@
 //! Integration tests that run the real `kvcli` binary against a server.
 
 mod backups;
+mod caches;
 mod collections;
 mod coordination;
 mod diff;

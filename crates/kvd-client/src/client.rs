@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Method, Response, Uri};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
 use kvd_rest::access::KVD_WRITER;
@@ -97,10 +97,15 @@ impl Client {
 
     /// Returns the metadata of `key` without its value, or `None` if the key does not exist.
     pub async fn head(&self, key: impl AsRef<[u8]>) -> Result<Option<ItemMeta>, Error> {
-        match request::get(Method::HEAD, named(&key)?)? {
-            OneKey::Direct(request) => self.call(request, answer::head).await,
+        let request = match request::get(Method::HEAD, named(&key)?)? {
+            OneKey::Direct(request) => request,
             // A multi-get would fail for a collection.
-            OneKey::Batch(_) => self.call(verbs::in_header(Method::HEAD, "k", &named(&key)?, ""), answer::head).await,
+            OneKey::Batch(_) => verbs::in_header(Method::HEAD, "k", &named(&key)?, ""),
+        };
+        match self.call(request, answer::head).await {
+            // Caches such as nginx and Varnish forward HEAD as GET, which fails for a collection.
+            Err(error) if error.status() == Some(StatusCode::CONFLICT) => self.head_of_collection(key).await,
+            result => result,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use http::Method;
-use kvd_rest::body::{Listing, NoBatchForm, SetItem, encode_add, encode_increment, encode_remove};
+use kvd_rest::body::{ItemMeta, Listing, NoBatchForm, SetItem, encode_add, encode_increment, encode_remove};
 use kvd_rest::collections::{Amount, End, Member, MemberPage, MembersChanged, ValueType};
 use kvd_rest::query::push_key;
 use kvd_rest::ttl;
@@ -105,6 +105,17 @@ impl Client {
         }
 
         self.call(verbs::with_query(Method::GET, "members", &named(&key)?, &query), answer::document_if_found).await
+    }
+
+    /// Returns the metadata of a collection, which it takes from a page with one member.
+    pub(crate) async fn head_of_collection(&self, key: impl AsRef<[u8]>) -> Result<Option<ItemMeta>, Error> {
+        let page = self.members(key, &MemberOptions { limit: Some(1), ..MemberOptions::default() }).await?;
+        Ok(page.map(|page| ItemMeta {
+            etag: page.etag,
+            size: page.size,
+            ttl_ms: page.ttl_ms,
+            content_type: Some(page.value_type.content_type()),
+        }))
     }
 
     /// Atomically adds up to 10,000 members to a collection of this type, and creates the key if it does not exist. The value of
