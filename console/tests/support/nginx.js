@@ -18,17 +18,19 @@ const SITE = /```nginx\n([^]*?)```/.exec(manual)?.[1] ?? assert.fail("the manual
  * @param {import("./server.js").Scope} scope
  * @param {import("./server.js").Server} server
  * @param {string} host The value that nginx sends in the Host header.
+ * @param {string} directives Further directives for the `http` block.
  */
-export async function startNginx(scope, server, host = "$http_host") {
+export async function startNginx(scope, server, host = "$http_host", directives = "") {
   const dir = mkdtempSync(join(tmpdir(), "kvd-nginx-"));
   const socket = join(dir, "nginx.sock");
   const site = SITE.replace("127.0.0.1:7480", server.address)
     .replace("listen 8080", `listen unix:${socket}`)
     .replace("Host $http_host", `Host ${host}`);
   const tempPaths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path ${name};`);
+  const http = [...tempPaths, directives, site];
   writeFileSync(
     join(dir, "nginx.conf"),
-    `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${tempPaths.join(" ")} ${site} }`,
+    `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${http.join(" ")} }`,
   );
 
   const nginx = spawn("nginx", ["-p", dir, "-c", "nginx.conf", "-e", "stderr"], {

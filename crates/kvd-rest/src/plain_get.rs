@@ -154,7 +154,7 @@ impl HeadWriter {
     /// Creates a writer for the store with `epoch`. `date` is the value of the `Date` header.
     pub fn new(epoch: Epoch, date: HeaderValue) -> HeadWriter {
         let date_line = [b"date: ", date.as_bytes(), b"\r\n"].concat();
-        let constant = ["HTTP/1.1 200 OK\r\n", RANGES_LINE, SANDBOX_LINES, NO_CACHE_LINE].concat();
+        let constant = ["HTTP/1.1 200 OK\r\n", RANGES_LINE, SANDBOX_LINES].concat();
         let value = [constant.as_bytes(), &date_line, b"etag: \"", &epoch_text(epoch)].concat();
         HeadWriter { value, date_line }
     }
@@ -182,9 +182,10 @@ impl HeadWriter {
         if let Some(ttl_ms) = value.ttl_ms {
             output.extend(b"\r\nkvd-ttl: ");
             output.extend(itoa::Buffer::new().format(ttl_ms).as_bytes());
-            output.extend(b"ms");
+            output.extend(b"ms\r\ncache-control: no-store\r\n\r\n");
+        } else {
+            output.extend(b"\r\ncache-control: no-cache\r\n\r\n");
         }
-        output.extend(b"\r\n\r\n");
     }
 
     /// Writes the complete 404 response for a key that does not exist at `revision`.

@@ -6,6 +6,7 @@ use kvd_types::{Collection, Command, ContentType, Entry, Error, Etag, Key, Kind,
 
 use super::{ResponseBuilder, StoreContext};
 use crate::body::{Message, SetItem};
+use crate::caching::forbid_storing;
 use crate::code::{PRECONDITION_FAILED, WRONG_TYPE};
 use crate::collections::page::{self, PAGE_BYTES, PageQuery};
 use crate::collections::{MemberPage, MemberRequest, MembersChanged, ValueType};
@@ -90,7 +91,9 @@ impl ResponseBuilder {
             return Err(Problem::new(WRONG_TYPE, detail));
         }
 
-        if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
+        // The ETag does not determine a page, which also depends on the time, on `Accept` and on `Kvd-Query-Encoding`.
+        if let Some(mut not_modified) = self.check_read_conditions(store, entry.revision)? {
+            forbid_storing(&mut not_modified.headers);
             return Ok(not_modified);
         }
 
@@ -105,7 +108,10 @@ impl ResponseBuilder {
             members,
             cursor,
         };
-        Ok(self.tagged(entry.revision, page.etag, &page))
+
+        let mut response = self.tagged(entry.revision, page.etag, &page);
+        forbid_storing(&mut response.headers);
+        Ok(response)
     }
 
     /// Returns `None` if none of the replies is that of an operation in `member_writes`. The others concern the key's expiry.

@@ -7,6 +7,7 @@ use http::{HeaderValue, StatusCode};
 use kvd_types::{ContentType, Entry, Etag, Revision};
 
 use super::{HeaderLines, RANGES_LINE, Read, Response, ResponseBuilder, SANDBOX_LINES, bodiless};
+use crate::caching::forbid_storing;
 use crate::problem::{ItemProblem, Problem};
 use crate::range::Part;
 use crate::store::StoreContext;
@@ -41,10 +42,22 @@ impl ResponseBuilder {
         {
             return Err(Problem::not_a_string(collection.kind()));
         }
-        if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
-            return Ok(not_modified);
-        }
 
+        // The remaining TTL changes while the ETag stays the same, and the headers of a collection do not apply to a GET.
+        let is_storable = entry.expiry.is_none() && entry.collection.is_none();
+        let mut response = match self.check_read_conditions(store, entry.revision)? {
+            Some(not_modified) => not_modified,
+            None => self.selected_part(store, entry)?,
+        };
+        if !is_storable {
+            forbid_storing(&mut response.headers);
+        }
+        Ok(response)
+    }
+
+    /// Builds the response with the entire value, or with the requested range of it.
+    #[inline]
+    fn selected_part(&self, store: StoreContext, entry: Entry) -> Result<Response, Problem> {
         let etag = store.etag(entry.revision);
         let ttl_ms = store.ttl_ms(&entry);
         let len = entry.value.len();

@@ -1,7 +1,7 @@
 //! Tests the headers that keep HTTP caches from serving stale values. Without `Cache-Control`, a cache may
 //! heuristically store values and even 404 responses.
 
-use kvd_testkit::Server;
+use kvd_testkit::{Nodes, Server};
 
 use crate::rest::support::{ask, begin};
 
@@ -9,7 +9,7 @@ use crate::rest::support::{ask, begin};
 fn every_get_response_has_cache_control() {
     let server = Server::start_with(&["--history", "3"]);
     let ask = |head: &str| ask(server.address(), head, b"");
-    let put = ask("PUT /v1/keys/a?ttl=1h");
+    let put = ask("PUT /v1/keys/a");
     assert_eq!(put.header("cache-control"), None, "responses to PUT are never cached");
 
     let not_modified = format!("/v1/keys/a\nIf-None-Match: {}\n", put.header("etag").unwrap());
@@ -43,6 +43,59 @@ fn every_get_response_has_cache_control() {
 
     let export = ask("HEAD /v1/export");
     assert_eq!((export.header("cache-control"), export.header("vary")), (Some("no-store"), Some("accept")));
+}
+
+/// Checks each response that its URL and ETag do not determine, and also the 304 response that confirms it.
+fn check_unstorable_responses(server: &Server) {
+    let ask = |head: &str, body: &str| ask(server.address(), head, body.as_bytes());
+    for (head, body) in [
+        ("PUT /v1/keys/a", "1"),
+        ("PUT /v1/keys/expiring?ttl=1h", "12"),
+        ("POST /v1/add/hash", r#"{"type":"hash","members":[{"field":"a b","value":"1"}]}"#),
+    ] {
+        let response = ask(head, body);
+        assert!(response.status < 300, "{head}: {}", response.text());
+    }
+
+    for head in [
+        "GET /v1/keys/expiring\n",
+        "HEAD /v1/keys/expiring\n",
+        "GET /v1/keys/expiring?db=0\n",
+        "GET /v1/keys/expiring\nRange: bytes=1-\n",
+        "GET /v1/k64/\nKvd-Key: YQ\n",
+        "GET /v1/keys/a?query=header\nKvd-Query: db=0\n",
+        "HEAD /v1/keys/hash\n",
+        "GET /v1/members/hash\n",
+        "GET /v1/members/hash\nAccept: application/cbor\n",
+        "GET /v1/members/hash?name=a+b\nKvd-Query-Encoding: form\n",
+    ] {
+        let response = ask(head, "");
+        let directives = response.headers.iter().filter(|(name, _)| name == "cache-control");
+        assert_eq!(directives.map(|(_, value)| &value[..]).collect::<Vec<_>>(), [b"no-store"], "{head}");
+
+        let confirmed = ask(&format!("{head}If-None-Match: {}\n", response.header("etag").unwrap()), "");
+        assert_eq!((confirmed.status, confirmed.header("cache-control")), (304, Some("no-store")), "{head}");
+    }
+
+    // These responses may be stored, but without an ETag they are never reused.
+    for target in ["/v1/keys?prefix=a+b", "/v1/ttl/expiring", "/v1/keys/hash", "/v1/keys/missing"] {
+        let response = ask(&format!("GET {target}"), "");
+        assert_eq!((response.header("etag"), response.header("cache-control")), (None, Some("no-cache")), "{target}");
+    }
+}
+
+#[test]
+fn a_response_is_stored_only_if_its_url_and_etag_determine_it() {
+    check_unstorable_responses(&Server::start());
+}
+
+#[test]
+fn forwarded_responses_keep_their_cache_control() {
+    let nodes = Nodes::start_with(2, 2, &["--set", "cluster.election_timeout=5s"]);
+    nodes.settle();
+    for node in nodes.iter() {
+        check_unstorable_responses(node);
+    }
 }
 
 #[test]
