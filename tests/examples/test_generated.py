@@ -6,6 +6,7 @@ import secrets
 import shutil
 import sys
 from pathlib import Path
+from urllib.parse import urljoin
 
 import pytest
 
@@ -54,6 +55,38 @@ def test_python(lab: Lab, server: Server, secure_server: Server) -> None:
     assert output(sys.executable, "manual.py", directory=lab.directory) == "['greeting']"
     output(sys.executable, "-m", "pytest", "scenario.py", environment=secure_server.client_environment(), directory=lab.directory)
     type_check.wait_for_success()
+
+
+@pytest.mark.needs("generator-python")
+def test_openapi_python_client(lab: Lab, secure_server: Server) -> None:
+    python = program("generator-python")
+    source = ["--url", f"{secure_server.url}/openapi.json"]
+    # The generator formats its output with the ruff of its own environment.
+    environment = {"PATH": f"{python.parent}{os.pathsep}{os.environ['PATH']}", **secure_server.client_environment()}
+    options = ["--meta", "none", "--output-path", "kvd_api"]
+    output(python, "-m", "openapi_python_client", "generate", *source, *options, environment=environment, directory=lab.directory)
+
+    shutil.copy(SCENARIOS / "defaults.py", lab.directory)
+    output(python, "-m", "pytest", "defaults.py", environment=environment, directory=lab.directory)
+
+
+def test_hey_api(lab: Lab, secure_server: Server) -> None:
+    (lab.directory / "node_modules").symlink_to(program("example-packages"))
+    for source in [ROOT / "examples/package.json", ROOT / "examples/tsconfig.json", SCENARIOS / "hey-api.ts"]:
+        shutil.copy(source, lab.directory)
+    generator = lab.directory / "node_modules/.bin/openapi-ts"
+    output(generator, "--input", f"{secure_server.url}/openapi.json", "--output", "./kvd-api", directory=lab.directory)
+
+    type_check = spawn(lab, "tsc", lab.directory / "node_modules/.bin/tsc")
+    node = [program("node"), "--import", "tsx"]
+    output(*node, "hey-api.ts", environment=secure_server.client_environment(), directory=lab.directory)
+    type_check.wait_for_success()
+
+
+@pytest.mark.parametrize("base", ["http://127.0.0.1:9000", "https://kv.example.com/kvd"])
+def test_the_document_names_the_server_that_served_it(server: Server, base: str) -> None:
+    [named] = server.get_json("/openapi.json")["servers"]
+    assert urljoin(f"{base}/openapi.json", named["url"]) == f"{base}/"
 
 
 def test_typescript(lab: Lab, server: Server, secure_server: Server) -> None:

@@ -156,6 +156,8 @@ PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
     "python": Pip("requirements.txt"),
     "libraries-python": Pip("clients/libraries/requirements.txt"),
     "valkey-libraries-python": Pip("clients/libraries/for_valkey/requirements.txt"),
+    # openapi-python-client needs an older httpx than the tests.
+    "generator-python": Pip("examples/clients/requirements.txt"),
     "test-packages": Npm("tests"),
     "valkey-packages": Npm("tests/clients/libraries/for_valkey"),
     "console-packages": Npm("console"),

@@ -243,7 +243,8 @@ pub fn parse_for<'a>(request: &RequestHead<'a>, limits: &Limits, is_routed: bool
     }
 
     let Some((route, mut path_param)) = route.and_then(|route| Some((route, route.path.read(path)?))) else {
-        let detail = "no such route; keys are at /v1/keys/KEY, and server information is at /v1/info";
+        let detail = "no such route; keys are at /v1/keys/KEY, server information is at /v1/info, and /openapi.json \
+             describes all routes";
         return Err(Problem::new(NO_SUCH_ROUTE, detail));
     };
     if let PathParam::Key(key @ Err(BadKey::NoBase64)) = &mut path_param

@@ -257,6 +257,87 @@ fn server_accepts_every_documented_parameter() {
     assert!(tried > 200, "only {tried}");
 }
 
+/// Parses a request with these query parameters and headers, and returns a description of the result.
+fn parsed(method: &str, path: &str, inputs: &[(bool, String, String)]) -> Result<String, String> {
+    let (headers, fields): (Vec<_>, Vec<_>) = inputs.iter().partition(|(is_header, ..)| *is_header);
+    let headers: Vec<_> = headers.iter().map(|(_, name, value)| (name.as_str(), value.as_str())).collect();
+    let fields: Vec<_> =
+        fields.iter().map(|(_, name, value)| format!("{name}={}", value.replace(' ', "%20"))).collect();
+
+    let path = path.replace("{key}", "aw").replace("{id}", &"0".repeat(32)).replace("{names}", "a");
+    let line = format!("{} {path}?{}", method.to_uppercase(), fields.join("&"));
+    with_request(&line, &headers, |request| {
+        request.map(|request| format!("{request:?}")).map_err(|problem| problem.detail().to_owned())
+    })
+}
+
+/// Some generated clients send every default, together with whichever parameter the caller has set.
+#[test]
+fn sending_the_defaults_changes_no_request() {
+    let document = document();
+    let mut accepted = 0;
+    for (path, item) in document["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let mut parameters = grouped_parameters(&document, operation);
+            parameters.retain(|parameter| parameter["in"] != "path");
+            let defaults = parameters.iter().filter_map(|parameter| {
+                let schema = json!({"const": parameter["schema"].get("default")?});
+                sample_inputs(&json!({"name": parameter["name"], "in": parameter["in"], "schema": schema})).pop()
+            });
+            let defaults: Vec<_> = defaults.collect();
+
+            let (required, optional): (Vec<_>, Vec<_>) =
+                parameters.iter().partition(|parameter| parameter["required"] == true);
+            let minimal: Vec<_> =
+                required.into_iter().map(|parameter| sample_inputs(parameter).swap_remove(0)).collect();
+            for chosen in optional.into_iter().flat_map(sample_inputs).map(Some).chain([None]) {
+                let explicit: Vec<_> = minimal.iter().cloned().chain(chosen).collect();
+                let unset = defaults.iter().filter(|(_, name, _)| explicit.iter().all(|(_, other, _)| other != name));
+                let complete: Vec<_> = explicit.iter().chain(unset).cloned().collect();
+
+                let expected = parsed(method, path, &explicit);
+                assert_eq!(parsed(method, path, &complete), expected, "{method} {path} {complete:?}");
+                accepted += usize::from(expected.is_ok() && complete != explicit);
+            }
+        }
+    }
+
+    assert!(accepted > 200, "only {accepted}");
+}
+
+/// The previous test covers only the defaults of single parameters.
+#[test]
+fn bodies_and_alternatives_have_no_defaults() {
+    let document = document();
+    assert!(!document["components"]["schemas"].to_string().contains(r#""default":"#));
+    for parameter in operations(&document).flat_map(|operation| operation["parameters"].as_array().unwrap()) {
+        assert!(parameter["schema"].get("default").is_none(), "{parameter}");
+    }
+}
+
+#[test]
+fn operations_with_text_in_the_query_declare_the_form_encoding() {
+    let document = document();
+    for operation in operations(&document) {
+        let parameters = operation["parameters"].as_array().unwrap();
+        let find = |name| parameters.iter().map(|entry| resolved(&document, entry)).find(|entry| entry["name"] == name);
+
+        let mut texts = ["key", "prefix", "delimiter", "name", "to"].into_iter().filter_map(find);
+        let expected = texts.any(|parameter| parameter["in"] == "query").then(|| json!("form"));
+        let default = find("Kvd-Query-Encoding").map(|parameter| parameter["schema"]["default"].clone());
+        assert_eq!(default, expected, "{}", operation["operationId"]);
+    }
+}
+
+#[test]
+fn guessed_paths_of_the_documentation_name_the_document() {
+    for path in ["/docs", "/redoc", "/swagger.json", "/swagger-ui/", "/openapi.yaml", "/v1/openapi.json", "/api-docs"] {
+        let problem = expect_problem(&format!("GET {path}"), &[]);
+        assert_eq!(problem.status(), 404, "{path}");
+        assert!(problem.detail().contains("/openapi.json"), "{path}");
+    }
+}
+
 /// Generates documents that a schema allows, covering each variant of each field once.
 fn documents(document: &Value, schema: &Value) -> Vec<Value> {
     let schema = resolved(document, schema);
