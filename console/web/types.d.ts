@@ -171,7 +171,7 @@ declare namespace Api {
   interface Stats extends Size {
     revision: number;
     databases?: Record<string, Size>;
-    operations: { get: number; set: number; delete: number };
+    ops: { get: number; set: number; delete: number };
     memory: {
       used: number;
       limit: number | null;

@@ -108,9 +108,9 @@ function Totals({ data, error, isOfMember }) {
   const figures = {
     keys: count(stats?.keys),
     "of values": size(stats?.value_bytes),
-    gets: count(stats?.operations.get),
-    sets: count(stats?.operations.set),
-    deletes: count(stats?.operations.delete),
+    gets: count(stats?.ops.get),
+    sets: count(stats?.ops.set),
+    deletes: count(stats?.ops.delete),
   };
   const note = `operations since the start${isOfMember ? ", on the member that serves this page" : ""}`;
   return html`<${Card} title="Totals" span="full" error=${error} note=${note}><${Figures} figures=${figures} /><//>`;
