@@ -47,8 +47,13 @@ fn check_cursors(server: &Server) {
 
     let unsorted = json(&get(""));
     let unsorted_cursor = unsorted["cursor"].as_str().unwrap();
-    assert_eq!(json(&get(&format!("after=a&cursor={unsorted_cursor}")))["code"], "bad-cursor");
-    assert_eq!(json(&get("after=a&after_b64=YQ"))["code"], "bad-query");
+    let refusals = [(format!("cursor={unsorted_cursor}"), "bad-cursor"), ("after_b64=YQ".to_owned(), "bad-query")];
+    for (other, code) in refusals {
+        let response = get(&format!("after=a&{other}"));
+        let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(response.status, 400, "{other}");
+        assert_eq!(problem["code"], code, "{other}");
+    }
 }
 
 fn check(server: &Server) {
