@@ -81,6 +81,12 @@ pub(crate) fn reload(own: &OwnSettings<'_>, which: &ServerSelector, pid: Option<
 
 /// Makes the server read `file` from now on, and returns the changed settings that need a restart.
 fn switch_file(instance: &Instance, ready: &Ready, own: &OwnSettings<'_>, file: &Path) -> anyhow::Result<Vec<String>> {
+    // After the switch, `kvd restart` could no longer tell the loss of the store or the tokens from a deliberate edit.
+    if let Some(launch) = &ready.launch {
+        let warnings = launch.clone().with_config(file).check_continuity(instance).context("kvd was not reloaded")?;
+        print_warnings(warnings);
+    }
+
     let waiting = while_requesting(instance, ready.pid, file, || request_reload(instance))?;
 
     let shown = file.display();

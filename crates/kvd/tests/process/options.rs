@@ -64,6 +64,22 @@ fn rejected_file_does_not_replace_the_current_one() {
 }
 
 #[test]
+fn reload_does_not_switch_to_a_file_that_loses_the_store_or_the_tokens() {
+    let tokens = "security.tokens = 'tokens.toml'\n";
+    let sandbox = started(&format!("{PLACE}{tokens}"), "");
+    sandbox.write("open.toml", PLACE);
+    sandbox.write("elsewhere.toml", &format!("{}{tokens}", PLACE.replace("'data'", "'other'")));
+
+    for (file, setting) in [("open.toml", "security.tokens"), ("elsewhere.toml", "storage.dir")] {
+        let outcome = sandbox.sh(&format!("kvd reload --data-dir data --config {file}")).exits_with(2);
+        assert!(outcome.stderr.contains(setting), "{}", outcome.stderr);
+    }
+
+    let restarted = sandbox.sh("kvd restart --data-dir data").exits_with(0);
+    assert!(!restarted.stderr.contains("warning:"), "{}", restarted.stderr);
+}
+
+#[test]
 fn restart_never_loses_the_store_or_the_tokens_with_a_file() {
     let tokens = "security.tokens = 'tokens.toml'";
     // The user's default file keeps a wrongly restarted server inside the sandbox.
