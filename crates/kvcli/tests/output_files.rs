@@ -30,9 +30,9 @@ fn tokens_and_certificates_accept_a_dash() {
 
     let empty = Server::start();
     user.ok("KVD_TOKEN=$(cat admin) kvcli backup create backups");
-    let restored =
-        user.ok(&format!("kvcli --url {} backup restore backups --tokens-file - && test ! -e ./-", empty.url()));
-    assert!(restored.contains("[token.app]"), "{restored}");
+    user.ok(&format!("kvcli --url {} backup restore backups --tokens-file - >saved && test ! -e ./-", empty.url()));
+    let saved: toml::Table = user.ok("cat saved").parse().unwrap();
+    assert!(saved["token"].get("app").is_some(), "{saved}");
 
     user.ok("kvd cert new tls --host localhost && kvd cert client tls app");
     user.ok(&format!("kvcli login {} --cacert tls/ca.pem --cert tls/app.pem --key - < tls/app.key", empty.url()));

@@ -70,6 +70,11 @@ pub(super) fn restore(
         .and_then(|()| tokens.apply(client))
         .and_then(|()| writer.map_or(Ok(()), |_| Ok(client.set_access(&AccessMode::read_write())?)))
         .map_err(|failure| advised(failure, &advice))?;
+
+    // Standard output must remain a valid token file.
+    if arguments.tokens_file.as_ref().is_some_and(|path| path.as_os_str() == "-") {
+        return Ok(output.note(format_args!("restored backup {}", manifest.id))?);
+    }
     report(output, "restored", &manifest)
 }
 
