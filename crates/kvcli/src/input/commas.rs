@@ -12,6 +12,10 @@ const RARE_IN_KEYS: &[u8] = b"?&;()<>!'\" \t\n";
 /// Characters that are common in keys, but also continue an address.
 const ADDRESS_PUNCTUATION: &[u8] = b":/@#%";
 
+/// The options that follow the address in the connection strings of Redis clients for .NET.
+const CONNECTION_OPTIONS: [&str; 6] =
+    ["abortConnect", "allowAdmin", "connectTimeout", "defaultDatabase", "password", "ssl"];
+
 /// Returns a warning if a pair in a list such as `a=1,b=2` looks like the rest of the preceding value.
 pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, SyntaxError> {
     let pairs = syntax::typed_pairs(argument)?;
@@ -19,11 +23,12 @@ pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, Synta
     let doubtful = pairs.array_windows().find(|[(key, value), (next_key, next_value)]| {
         // The keys of one list usually have a common style, so only new punctuation counts.
         let introduces = |set: &[u8]| next_key.iter().any(|byte| set.contains(byte) && !pairs[0].0.contains(byte));
+        let is_connection_option = CONNECTION_OPTIONS.iter().any(|name| next_key.eq_ignore_ascii_case(name.as_bytes()));
         let is_option = next_key.starts_with(b"-") && !key.starts_with(b"-");
         let is_base64_padding = *next_value == b"=" || next_value.is_empty() && value.ends_with(b"=");
 
         introduces(RARE_IN_KEYS)
-            || is_address(value) && introduces(ADDRESS_PUNCTUATION)
+            || is_address(value) && (introduces(ADDRESS_PUNCTUATION) || is_connection_option)
             || is_option
             || is_base64_padding
             || value.starts_with(b"data:")
@@ -84,4 +89,26 @@ fn is_number(text: &[u8]) -> bool {
 fn is_unclosed(text: &[u8]) -> bool {
     let count = |set: &[u8]| text.iter().filter(|byte| set.contains(byte)).count();
     count(b"([{") > count(b")]}") || text.starts_with(b"'") && count(b"'") == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_connection_option_after_an_address_is_doubtful() {
+        assert!(doubt_about_pairs(b"redis=localhost:6379,password=x,ssl=true").unwrap().is_some());
+        assert!(doubt_about_pairs(b"user=ada,password=x").unwrap().is_none());
+    }
+
+    proptest! {
+        #[test]
+        fn only_arguments_with_a_comma_are_doubtful(argument in r"[a1=,:/(' \\-]{0,12}") {
+            for doubt in [doubt_about_pairs(argument.as_bytes()), doubt_about_keys(argument.as_bytes())] {
+                prop_assert!(argument.contains(',') || !matches!(doubt, Ok(Some(_))));
+            }
+        }
+    }
 }

@@ -104,3 +104,32 @@ fn unescape(text: &str) -> Result<Vec<u8>, &'static str> {
         .map(String::into_bytes)
         .map_err(|_| r"found half of a surrogate pair, such as \ud83d; complete or remove it")
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn escaped(text: &str) -> String {
+        text.encode_utf16().map(|unit| format!(r"\u{unit:04x}")).collect::<Vec<_>>().concat()
+    }
+
+    proptest! {
+        #[test]
+        fn any_escaped_pair_is_read(name in ".{1,8}", value: String, separator in r"( ?[=:]| ) ?(\\\n +)?") {
+            let text = format!("! comment\r\n{}{separator}{}\n", escaped(&name), escaped(&value));
+            let items = items("f", text.as_bytes(), &mut Files::default()).unwrap();
+
+            let pairs: Vec<_> = items.iter().map(|item| (item.set.key.as_bytes(), &item.set.value[..])).collect();
+            prop_assert_eq!(pairs, [(name.as_bytes(), value.as_bytes())]);
+        }
+
+        #[test]
+        fn any_text_is_read_or_is_a_bad_file(text in r"[ad8fué=:#! \t\r\n\\]{0,24}", tail: Option<u8>) {
+            let bytes = [text.as_bytes(), tail.as_slice()].concat();
+            let error = items("f", &bytes, &mut Files::default()).err().and_then(|failure| failure.error);
+            prop_assert!(error.is_none_or(|error| error.to_string().starts_with("f:")));
+        }
+    }
+}
