@@ -20,7 +20,7 @@ const PUBLIC_MODE: u32 = 0o644;
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
-/// Who may read a new file.
+/// The users that may read a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readers {
     /// The umask decides.

@@ -1,7 +1,7 @@
 //! The `Cache-Control` header of responses.
 //!
 //! A cache reuses a response once the server has confirmed its ETag for the same URL. A response that depends on anything else
-//! must therefore not be stored. `Vary` is no substitute, because browsers also revalidate a variant that does not match, and
+//! must therefore not be stored. `Vary` does not suffice, because browsers also revalidate a variant that does not match, and
 //! different keys can have the same ETag. A response without an ETag cannot be revalidated, so `no-cache` prevents its reuse.
 
 use http::header::CACHE_CONTROL;

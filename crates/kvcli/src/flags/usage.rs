@@ -2,7 +2,7 @@
 
 use super::{BackupCommand, ClientsAction, Command, ConfigAction, ExportFormat, Format, MirrorCommand, Tx};
 
-/// What a command does with a setting. A setting comes from a flag, or is inherited from a variable, a profile or the shell.
+/// A command's use of a setting. A setting comes from a flag, or is inherited from a variable, a profile or the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
     /// The command applies the setting. A dry run accepts the settings of the real command.
@@ -66,6 +66,9 @@ impl Command {
             Command::Add(_) | Command::Remove(_) => ([Used, Used, Used, Unused, Used], true),
             Command::Pop(pop) => ([Used, Used, refused_if(pop.wait.is_some()), Unused, Used], true),
             Command::Edit(_) => ([Used, Used, Refused, Used, Used], true),
+            Command::Redis(redis) if redis.words[0].eq_ignore_ascii_case("flushall") => {
+                ([Used, Escaped, Refused, Unused, Used], true)
+            }
             Command::Rollback(_) | Command::Txn(_) | Command::Redis(_) => ([Used, Used, Refused, Unused, Used], true),
 
             // A loop that repeats a transaction still has the previous one in KVD_TX.

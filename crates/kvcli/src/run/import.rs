@@ -202,9 +202,10 @@ pub(super) fn import(
         .hint("use --database N to select one, or --db all to import each into the database with the same number"));
     }
     if arguments.database.is_some() && !file.is_snapshot {
-        output.note(format_args!(
+        let warning = format!(
             "--database is ignored, because {name} is not a Redis snapshot; use --db N to choose the destination database"
-        ))?;
+        );
+        output.doubt([warning], Consequence::ChangesData)?;
     }
 
     if output.shows_progress() {

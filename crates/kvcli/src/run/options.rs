@@ -8,7 +8,7 @@ use kvd_rest::database::Selection;
 use super::{Connect, redis};
 use crate::address;
 use crate::exit::Failure;
-use crate::flags::{Cli, Command, Format, Global, Usage, Use};
+use crate::flags::{Cli, Command, ExportFormat, Format, Global, Usage, Use};
 use crate::render::{Consequence, Output};
 
 /// The origin of the settings that a command has no flags for.
@@ -25,6 +25,7 @@ pub(crate) fn check(cli: &Cli, inherited: Inherited, output: &mut Output, connec
     let usage = cli.command.usage(cli.global.output);
     let mut warnings = cli.doubts.clone();
     warnings.extend(ignored_flags(cli, &usage));
+    warnings.extend(ignored_export_format(cli));
     warnings.extend(ignored_read(cli, &usage, inherited));
     warnings.extend(ignored_profile(&cli.global, &usage, inherited));
     warnings.extend(ignored_database(cli, &usage, inherited));
@@ -65,6 +66,12 @@ fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = String> {
     let ignored =
         flags.into_iter().filter(|(_, is_given, usage, _)| *is_given && matches!(usage, Use::Unused | Use::Escaped));
     ignored.map(|(flag, _, _, reason)| format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name))
+}
+
+fn ignored_export_format(cli: &Cli) -> Option<String> {
+    let is_cbor = matches!(&cli.command, Command::Export(export) if export.format == ExportFormat::Cbor);
+    (is_cbor && cli.global.output == Format::Env)
+        .then(|| "--format is ignored, because -o env takes precedence; omit one of them".to_owned())
 }
 
 fn ignored_read(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String> {
@@ -114,6 +121,9 @@ fn ignored_database(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<St
 
     let consequence = match cli.command {
         Command::Login(_) => format!("does not save it; to save it, add --db {database}"),
+        Command::Redis(_) => {
+            "sends FLUSHALL, which covers all databases; to clear only that one, send FLUSHDB".to_owned()
+        }
         // A mirror refuses every `--db`.
         Command::Mirror(_) => "covers all databases; to confirm that, unset KVD_DB".to_owned(),
         _ => "covers all databases; to confirm that, add --db all".to_owned(),

@@ -10,8 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::Watch;
 use crate::render::{self, Output, View};
 
-const GAP_HINT: &str =
-    "to continue after missed changes, add --allow-gaps; to start with the current keys, use --initial";
+const GAP_HINT: &str = "to continue after missed changes, add --allow-gaps";
 
 pub(super) type Events = Box<dyn Iterator<Item = Result<TypedWatched, Error>> + Send>;
 

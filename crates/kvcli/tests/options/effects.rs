@@ -69,6 +69,20 @@ fn an_option_after_a_redis_command_is_data_with_a_warning() {
 }
 
 #[test]
+fn options_that_an_argument_overrules_are_reported() {
+    let (_server, user) = start();
+    for (line, warning) in [
+        ("kvcli -q export -o env --format cbor", "warning: --format is ignored"),
+        ("echo a,1 >a.csv; kvcli -q import a.csv --database 1", "--database"),
+        ("kvcli --db 1 redis flushall", "warning: --db is ignored"),
+        ("KVD_DB=1 kvcli redis FLUSHALL", "send FLUSHDB"),
+    ] {
+        let text = user.ok(line);
+        assert!(text.contains(warning), "{line}: {text}");
+    }
+}
+
+#[test]
 fn an_option_in_place_of_a_value_is_data_with_a_warning() {
     let (_server, user) = start();
     assert!(user.ok("kvcli set -k a --value --dry-run").contains("write --value=--dry-run"));
