@@ -18,7 +18,7 @@ COMMANDS_HEAD = """\
 # All commands and application mixes
 
 `make bench-commands` measures these results, and `make bench-chart` generates this page.
-[Benchmarks](../benchmarks.md#all-commands-and-application-mixes) describes the method.
+[Benchmarks](../../docs/benchmarks.md#all-commands-and-application-mixes) describes the method.
 """
 
 

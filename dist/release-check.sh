@@ -114,7 +114,7 @@ done
 [[ $(id -u) == 0 ]] || fail "the stages chart and test-release need root, so run make release-check as root"
 
 # The tests rewrite their published results, which do not affect any stage.
-changes=$(git status --porcelain -- . ':!docs/bench')
+changes=$(git status --porcelain -- . ':!docs/bench' ':!bench/results')
 [[ -z $changes ]] || fail "there are uncommitted changes, which the fresh clone would lack: commit or stash them"
 
 mkdir -p "$records"

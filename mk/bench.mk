@@ -40,7 +40,7 @@ kvd-bench:
 # $(call benchmark,SCRIPT) is the command that runs bench/SCRIPT.py.
 benchmark = $(PYTHON) bench/$1.py --bin-dir $(RELEASE_BIN) $(ARGS)
 # $(call bench_output,FILE) replaces the published raw data, but only in a complete run with the usual options.
-bench_output = $(if $(ONLY)$(ROUNDS)$(ARGS),,--output docs/bench/$1)
+bench_output = $(if $(ONLY)$(ROUNDS)$(ARGS),,--output bench/results/$1)
 
 bench-redis: $(RELEASE_BUILD) #: Measure the README's comparison with Valkey and Redis; takes 10 minutes
 	$(call benchmark,peers) $(bench_peers) $(bench_rounds) $(bench_only) $(call bench_output,redis.json)
@@ -49,7 +49,7 @@ bench-quick: $(RELEASE_BUILD) #: Compare only pipelined GET and SET with Valkey 
 	$(call benchmark,peers) $(bench_peers) --rounds=$(or $(ROUNDS),3) --only get-16 set-16
 
 # ONLY=mixes replaces the published results of the mixes, and keeps those of the commands.
-bench_commands_output = $(if $(filter-out mixes,$(ONLY))$(ROUNDS)$(ARGS),,--output docs/bench/commands.json)
+bench_commands_output = $(if $(filter-out mixes,$(ONLY))$(ROUNDS)$(ARGS),,--output bench/results/commands.json)
 
 bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 6 minutes for each of ROUNDS=3
 	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) $(bench_commands_output)
@@ -111,11 +111,11 @@ bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a
 bench_trial_names := throughput capacity move empty across
 bench_trial_parts = $(filter $(bench_trial_names),$(or $(bench_parts),$(if $(ARGS),,$(bench_trial_names))))
 bench_cost_parts = $(filter-out $(bench_trial_names),$(or $(bench_parts),costs))
-bench_cost_options = $(if $(filter costs,$(bench_cost_parts)),$(if $(ROUNDS)$(ARGS),,--output docs/bench/partition-costs.json),--only $(bench_cost_parts))
+bench_cost_options = $(if $(filter costs,$(bench_cost_parts)),$(if $(ROUNDS)$(ARGS),,--output bench/results/partition-costs.json),--only $(bench_cost_parts))
 
 bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_BUILD) #: Compare partitions with one group and Valkey (ONLY=costs), and measure 1 to 12 nodes (ONLY=throughput,capacity,move,empty,across); takes 20 minutes and 8 GiB
 	$(if $(bench_cost_parts),$(call benchmark,partitions) $(bench_peers) $(bench_rounds) $(bench_cost_options))
-	$(if $(bench_trial_parts),$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(RELEASE_BIN) --out docs/bench/partitions.json $(addprefix --only=,$(bench_trial_parts)))
+	$(if $(bench_trial_parts),$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(RELEASE_BIN) --out bench/results/partitions.json $(addprefix --only=,$(bench_trial_parts)))
 
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes

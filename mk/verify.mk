@@ -60,7 +60,7 @@ RUNS ?= 1
 JOBS ?= 1
 SEED ?= 1
 PARTITIONS ?= none 4
-SUMMARY ?= docs/bench/cluster-faults.json
+SUMMARY ?= bench/results/cluster-faults.json
 TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
 TESTED := $(if $(PLANT),$(TARGET_DIR)/failpoints,$(RELEASE_BIN))
 

@@ -137,7 +137,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*", help=f"default: all of {', '.join(SUITES)}")
     parser.add_argument("--bin-dir", type=Path, default="target/release", help="directory that contains kvd")
-    parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
+    parser.add_argument("--summary", type=Path, default="bench/results/libraries.json", help="written by a run of all suites")
     parser.add_argument("--jobs", type=int, default=4, help="number of parts to run in parallel; they mostly wait")
     options = parser.parse_args()
     kvd = (options.bin_dir / "kvd").resolve()
