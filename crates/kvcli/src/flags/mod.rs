@@ -57,6 +57,9 @@ pub(crate) struct Cli {
     /// The warnings about options that lose their effect because of their place.
     #[arg(skip)]
     pub(crate) doubts: Vec<String>,
+    /// Whether `--url` precedes `--profile`. clap accepts both if the subcommand is between them.
+    #[arg(skip)]
+    pub(crate) is_url_first: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -94,13 +97,13 @@ impl Cli {
 
         let names = placement::subcommands(&matches);
         let words = if parser.is_no_binary_name_set() { words } else { &words[1..] };
-        let mut doubts = placement::overridden_options(&mut parser, &names, words)?;
+        let mut doubts = placement::overridden_options(&names, words)?;
 
         doubts.extend(match &cli.command {
             Command::Redis(redis) => placement::options_in_redis_command(redis, words),
             _ => placement::options_in_values(&parser, &names, words),
         });
-        Ok(Cli { name: names.join(" "), doubts, ..cli })
+        Ok(Cli { name: names.join(" "), doubts, is_url_first: placement::is_url_first(words), ..cli })
     }
 }
 

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::iter::successors;
 
-use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
 
@@ -15,12 +14,8 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 }
 
 /// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
-/// Fails if they name two kinds of server, and returns a warning for each overridden option. `words` excludes the program's name.
-pub(super) fn overridden_options(
-    parser: &mut Command,
-    names: &[&str],
-    words: &[OsString],
-) -> Result<Vec<String>, clap::Error> {
+/// Returns a warning for each overridden option. `words` excludes the program's name.
+pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<String>, clap::Error> {
     let has_one_side = !words.iter().take(names.len()).any(|word| word.as_encoded_bytes().starts_with(b"-"));
     if has_one_side {
         return Ok(Vec::new());
@@ -35,11 +30,6 @@ pub(super) fn overridden_options(
         sides.filter_map(|side| side.get_raw(id)).flatten().map(|value| value.to_string_lossy().into_owned()).collect()
     };
 
-    if !values("url").is_empty() && !values("profile").is_empty() {
-        let message = "the argument '--url <URL>' cannot be used with '--profile <NAME>'";
-        return Err(parser.error(ErrorKind::ArgumentConflict, message));
-    }
-
     let has_two_values = |option: &&Arg| values(option.get_id().as_str()).windows(2).any(|pair| pair[0] != pair[1]);
     let repeated = options.iter().filter(has_two_values).filter_map(Arg::get_long);
     let mut warnings: Vec<String> = repeated
@@ -49,6 +39,12 @@ pub(super) fn overridden_options(
         warnings.push("--output is ignored, because --json takes precedence; omit one of them".to_owned());
     }
     Ok(warnings)
+}
+
+/// Returns whether `--url` is given, and precedes any `--profile`.
+pub(super) fn is_url_first(words: &[OsString]) -> bool {
+    let mut names = words.iter().filter_map(|word| word.to_str()?.split('=').next());
+    names.find(|name| matches!(*name, "--url" | "--profile")) == Some("--url")
 }
 
 /// Gives each subcommand its own copy of the options, so that clap does not merge their values.

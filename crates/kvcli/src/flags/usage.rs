@@ -96,8 +96,7 @@ impl Command {
                 }
                 BackupCommand::Prune(prune) => ([Unused, Refused, Unused, Unused, Used], !prune.dry_run),
                 BackupCommand::Restore(restore) => {
-                    let whole_store = if restore.replace { Refused } else { FlagOnly };
-                    let db = if restore.prefix.is_some() { Used } else { whole_store };
+                    let db = if restore.prefix.is_some() { Used } else { FlagOnly };
                     ([Used, db, Refused, Unused, Used], !restore.yes)
                 }
             },

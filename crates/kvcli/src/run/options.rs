@@ -6,10 +6,10 @@ use std::io::{self, IsTerminal as _};
 use kvd_rest::database::Selection;
 
 use super::{Connect, redis};
-use crate::address;
 use crate::exit::Failure;
 use crate::flags::{Cli, Command, ExportFormat, Format, Global, Usage, Use};
 use crate::render::{Consequence, Output};
+use crate::{address, urls};
 
 /// The origin of the settings that a command has no flags for.
 #[derive(Clone, Copy)]
@@ -27,6 +27,7 @@ pub(crate) fn check(cli: &Cli, inherited: Inherited, output: &mut Output, connec
     warnings.extend(ignored_flags(cli, &usage));
     warnings.extend(ignored_export_format(cli));
     warnings.extend(ignored_read(cli, &usage, inherited));
+    warnings.extend(overridden_profile(cli, &usage)?);
     warnings.extend(ignored_profile(&cli.global, &usage, inherited));
     warnings.extend(ignored_database(cli, &usage, inherited));
     warnings.extend(ignored_transaction(cli, &usage, inherited));
@@ -80,6 +81,33 @@ fn ignored_read(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String
     let reads_in_tx = usage.read == Use::Used && usage.tx == Use::Used && !matches!(cli.command, Command::Shell);
     (cli.global.read.is_some() && has_tx && reads_in_tx)
         .then(|| "--read is ignored, because a transaction reads its own snapshot; omit --read".to_owned())
+}
+
+/// Reports that `--url` hides `--profile`. A later option is meant to override an earlier one, as after a shell alias, so this
+/// function fails if a later `--profile` selects other data than the URL.
+fn overridden_profile(cli: &Cli, usage: &Usage) -> Result<Option<String>, Failure> {
+    let global = &cli.global;
+    if global.url.is_none() || global.profile.is_none() || usage.url != Use::Used {
+        return Ok(None);
+    }
+
+    if cli.is_url_first {
+        let used = address::find(global, variable)?;
+        let wanted = address::find(&Global { url: None, ..global.clone() }, variable)?;
+        let database_of = |server: &address::ResolvedServer| {
+            let selection = address::database(global, server.profile.as_ref(), variable);
+            selection.map(|selection| selection.and_then(Selection::one).unwrap_or_default())
+        };
+
+        let is_other_database = usage.db == Use::Used && database_of(&used)? != database_of(&wanted)?;
+        if is_other_database || !urls::are_among(&used.url, &wanted.url) {
+            return Err(Failure::usage(
+                "--url cannot be used with a --profile that selects another server or database",
+            )
+            .hint("omit one of them"));
+        }
+    }
+    Ok(Some("--profile is ignored, because --url takes precedence; omit one of them".to_owned()))
 }
 
 /// Reports that `KVD_URL` hides `KVD_PROFILE`, unless the profile applies anyway because it has that URL.

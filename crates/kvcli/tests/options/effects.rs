@@ -30,13 +30,42 @@ fn a_selected_database_prevents_the_replacement_of_all_databases() {
 }
 
 #[test]
-fn options_that_disagree_across_subcommands_are_reported() {
+fn the_only_database_with_keys_is_replaced_although_it_is_selected() {
     let (_server, user) = start();
-    for line in ["kvcli --url $KVD_URL delete k --profile one", "kvcli --profile one delete k --url $KVD_URL"] {
+    user.ok("kvcli delete k && kvcli backup create saved");
+
+    for program in ["KVD_DB=1 kvcli", "kvcli --profile one"] {
+        user.ok("kvcli set k=new --db 1");
+        let text = user.ok(&format!("{program} backup restore saved --replace --yes"));
+        assert!(text.contains("covers all databases"), "{text}");
+        assert_eq!(user.ok("kvcli get k --db 1"), "one");
+    }
+}
+
+#[test]
+fn a_url_hides_a_profile_unless_a_later_profile_selects_other_data() {
+    let (_server, user) = start();
+    user.ok(r#"echo "profile.same.url = '$KVD_URL'" >> .config/kvd/cli.toml"#);
+    user.ok(r#"echo "profile.other.url = '$KVD_URL/other'" >> .config/kvd/cli.toml"#);
+
+    for line in ["kvcli --url $KVD_URL delete k --profile one", "kvcli --url=$KVD_URL delete k --profile=other"] {
         let text = user.run(line, 2);
         assert!(text.contains("cannot be used"), "{line}: {text}");
     }
 
+    for (line, value) in [
+        ("kvcli --profile other get k --url $KVD_URL", "zero"),
+        ("kvcli --url $KVD_URL get k --profile same", "zero"),
+        ("kvcli --url $KVD_URL get k --profile one --db 1", "one"),
+    ] {
+        let text = user.ok(line);
+        assert!(text.starts_with(value) && text.contains("warning: --profile is ignored"), "{line}: {text}");
+    }
+}
+
+#[test]
+fn options_that_disagree_across_subcommands_are_reported() {
+    let (_server, user) = start();
     for (line, result, warning) in [
         ("kvcli --json get k -o tsv", "{", "--output is ignored"),
         ("kvcli -oraw get k --json", "{", "--output is ignored"),
@@ -136,5 +165,6 @@ fn a_shell_checks_each_line() {
     assert!(shell("ping --db 2", 0).contains("warning: --db is ignored"));
     assert!(shell("access read-write", 0).contains("warning: the shell selects database 1"));
     assert!(shell(r"begin\naccess read-write --db all\nrollback", 0).contains("the open transaction is ignored"));
-    assert!(shell("begin --profile one", 2).contains("cannot change the server"));
+    assert!(!shell(r"begin --profile one\nrollback", 0).contains("warning"));
+    assert!(user.run("echo begin --url $KVD_URL/other | kvcli shell", 2).contains("cannot change the server"));
 }

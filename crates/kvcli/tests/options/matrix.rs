@@ -68,7 +68,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("backup verify saved", "ww... r.. w. w .."),
     ("backup prune saved --keep 1", "ww... r.. w. w .."),
     ("backup restore saved", "....w rww rr w .."),
-    ("backup restore saved --replace --yes", "....w rrr rr w .."),
+    ("backup restore saved --replace --yes", "....w rww rr w .."),
     ("backup restore saved --prefix k", "....w ... rr w .."),
     ("mirror check --from redis://MOCK --to MOCK", "rr... r.. w. r .."),
     ("mirror status --to MOCK", "rr... r.. w. r .."),

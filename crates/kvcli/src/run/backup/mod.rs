@@ -49,22 +49,15 @@ pub(super) fn run(
         BackupCommand::Restore(arguments) => {
             let repository = open(&arguments.location)?;
             let connection = connect()?;
-            if arguments.replace {
-                require_all_databases(&connection)?;
+            let client = client(&connection)?;
+            if let Some(selected) = connection.selected_database().filter(|_| arguments.replace) {
+                restore::require_no_other_keys(&client, selected.number())?;
             }
-            restore::restore(&repository, &client(&connection)?, output, arguments)
+            restore::restore(&repository, &client, output, arguments)
         }
         BackupCommand::Prune(arguments) => catalog::prune(&open(&arguments.location)?, output, arguments),
     }?;
     Ok(Exit::Ok)
-}
-
-/// Fails if a variable or the profile selects one database, because the restore would replace the other databases too.
-fn require_all_databases(connection: &Connection) -> Result<(), Failure> {
-    let Some(database) = connection.selected_database() else { return Ok(()) };
-    let error = format!("a backup always covers all databases, but KVD_DB or the profile selects database {database}");
-    Err(Failure::usage(error)
-        .hint("add --db all to replace all databases, or --prefix PREFIX to replace keys in this one"))
 }
 
 fn open(location: &Path) -> Result<Repository, Failure> {

@@ -256,16 +256,31 @@ fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
     numbers.map(|number| (number, client.database(number).expect("the database number is valid")))
 }
 
-fn require_empty(client: &Client) -> Result<(), Failure> {
-    for (number, database) in databases(client) {
+/// Returns the number of the first database that has keys, other than `skipped`.
+fn first_with_keys(client: &Client, skipped: Option<u8>) -> Result<Option<u8>, Failure> {
+    for (number, database) in databases(client).filter(|(number, _)| Some(*number) != skipped) {
         for page in database.pages(ListOptions::default()) {
             if !page?.items.is_empty() {
-                let error = anyhow!("the store is not empty: database {number} has keys");
-                return Err(Failure::new(Exit::Conflict, error).hint("add --replace to delete all keys first"));
+                return Ok(Some(number));
             }
         }
     }
-    Ok(())
+    Ok(None)
+}
+
+fn require_empty(client: &Client) -> Result<(), Failure> {
+    let Some(number) = first_with_keys(client, None)? else { return Ok(()) };
+    let error = anyhow!("the store is not empty: database {number} has keys");
+    Err(Failure::new(Exit::Conflict, error).hint("add --replace to delete all keys first"))
+}
+
+/// Fails if `--replace` would delete keys outside the database that a variable or the profile selects.
+pub(super) fn require_no_other_keys(client: &Client, selected: u8) -> Result<(), Failure> {
+    let Some(number) = first_with_keys(client, Some(selected))? else { return Ok(()) };
+    let error =
+        format!("--replace would delete the keys of database {number}, although database {selected} is selected");
+    Err(Failure::usage(error)
+        .hint("add --db all to replace all databases, or --prefix PREFIX to replace keys in the selected one"))
 }
 
 /// Deletes all keys if `replace` is set.

@@ -20,6 +20,7 @@ use crate::input::{Files, LineSplitter, TextReader};
 use crate::render::Output;
 use crate::run::options::{self, Inherited};
 use crate::run::{Connection, run, select};
+use crate::{address, urls};
 
 /// The state that persists between commands.
 struct Shell<'g> {
@@ -147,7 +148,7 @@ impl Shell<'_> {
                 ))
             }
             Command::Tx { command: flags::Tx::Begin { read_only } } => {
-                require_same_server(&cli.global)?;
+                self.require_own_server(&cli.global)?;
                 let client = select(&self.client, cli.global.db);
                 self.tx = Some(client.begin(if *read_only { Mode::ReadOnly } else { Mode::ReadWrite })?);
                 Ok(Exit::Ok)
@@ -156,9 +157,22 @@ impl Shell<'_> {
         }
     }
 
+    /// Fails if a line's `--url` or `--profile` names another server than that of the shell.
+    fn require_own_server(&self, global: &Global) -> Result<(), Failure> {
+        if global.url.is_none() && global.profile.is_none() {
+            return Ok(());
+        }
+
+        let named = address::find(global, |name| std::env::var_os(name))?;
+        let is_own = urls::each(&named.url).any(|url| urls::are_among(url, &self.endpoint.urls));
+        if is_own { Ok(()) } else { Err(server_is_fixed()) }
+    }
+
     /// Returns the connection for a command, with the command's own `--tx`, `--db` and `--read` applied.
     fn connection(&self, global: &Global) -> Result<Connection, Failure> {
-        require_same_server(global)?;
+        if global.url.is_some() || global.profile.is_some() {
+            return Err(server_is_fixed());
+        }
 
         let client = global.read.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
         let tx = match &global.tx {
@@ -177,12 +191,8 @@ impl Shell<'_> {
     }
 }
 
-fn require_same_server(global: &Global) -> Result<(), Failure> {
-    if global.url.is_some() || global.profile.is_some() {
-        return Err(Failure::usage("cannot change the server inside a shell")
-            .hint("start another shell with kvcli shell --url URL"));
-    }
-    Ok(())
+fn server_is_fixed() -> Failure {
+    Failure::usage("cannot change the server inside a shell").hint("start another shell with kvcli shell --url URL")
 }
 
 fn parse(words: Vec<OsString>) -> Result<Line, Failure> {
