@@ -46,7 +46,7 @@ const RULES: &[Rule] = &[
     rule("places", "no machine-specific paths or package registry hosts", text::places),
     rule("servers", "no Python file outside the harness starts a server", text::servers),
     rule("links", "relative links in Markdown resolve", docs::links),
-    rule("decisions", "ARCHITECTURE.md links every decision record", docs::decisions),
+    rule("decisions", "docs/decisions/README.md links every decision record", docs::decisions),
     rule("targets", "every make target that a document names exists", docs::targets),
     rule("contributing", "CONTRIBUTING.md names every rule of this table", contributing),
 ];

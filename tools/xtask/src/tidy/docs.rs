@@ -27,11 +27,13 @@ pub(super) fn links(tree: &Tree) -> Vec<Violation> {
 }
 
 pub(super) fn decisions(tree: &Tree) -> Vec<Violation> {
-    const INDEX: &str = "ARCHITECTURE.md";
+    const INDEX: &str = "docs/decisions/README.md";
     let links = relative_links(tree.text(INDEX).unwrap_or_default());
     let linked: BTreeSet<String> = links.iter().filter_map(|(_, link)| resolve(INDEX, link)).collect();
+
     tree.named(".md")
-        .filter(|(file, _)| file.path.starts_with("docs/decisions/") && !linked.contains(&file.path))
+        .filter(|(file, _)| file.path.starts_with("docs/decisions/") && file.path != INDEX)
+        .filter(|(file, _)| !linked.contains(&file.path))
         .map(|(file, _)| file.violation(1, format!("add a link to this record in {INDEX}")))
         .collect()
 }
@@ -166,8 +168,9 @@ mod tests {
     #[test]
     fn unlinked_decision_record_is_reported() {
         let record = ("docs/decisions/0001-a.md", "# A\n");
-        assert_eq!(lines(decisions, &[record, ("ARCHITECTURE.md", "[A](docs/decisions/0001-a.md)\n")]), [0; 0]);
-        assert_eq!(lines(decisions, &[record, ("ARCHITECTURE.md", "docs/decisions/0001-a.md\n")]), [1]);
+        assert_eq!(lines(decisions, &[record, ("docs/decisions/README.md", "[A](0001-a.md)\n")]), [0; 0]);
+        assert_eq!(lines(decisions, &[record, ("docs/decisions/README.md", "0001-a.md\n")]), [1]);
+        assert_eq!(lines(decisions, &[record, ("ARCHITECTURE.md", "[A](docs/decisions/0001-a.md)\n")]), [1]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Enforces the layering described in ARCHITECTURE.md. Crates are checked through their manifests, and modules through
+//! Enforces the layering described in crates/README.md. Crates are checked through their manifests, and modules through
 //! the identifiers that they use.
 
 use std::collections::BTreeMap;
@@ -158,7 +158,7 @@ pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
     let mut violations = Vec::new();
     for manifest in manifests(tree) {
         let Some(allowed) = graph.get(manifest.package.as_str()) else {
-            violations.push(manifest.violation("name", "add this crate to ARCHITECTURE.md and to GRAPH in xtask"));
+            violations.push(manifest.violation("name", "add this crate to crates/README.md and to GRAPH in xtask"));
             continue;
         };
 
@@ -167,7 +167,7 @@ pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
             let is_tool = FOR_TESTS.contains(&name.as_str()) || *name == manifest.package;
             let for_tests = section == "dev-dependencies" && is_tool;
             if graph.contains_key(name.as_str()) && !allowed.contains(&name.as_str()) && !for_tests {
-                let advice = format!("{} must not depend on {name}: see ARCHITECTURE.md", manifest.package);
+                let advice = format!("{} must not depend on {name}: see crates/README.md", manifest.package);
                 violations.push(manifest.violation(name, &advice));
             }
         }
