@@ -95,7 +95,7 @@ fn line_matches(expected: &str, shown: &str) -> bool {
 
 #[test]
 fn readme_examples_match_the_real_output() {
-    eprint!("{}", check("README.md", 10));
+    eprint!("{}", check("README.md", 6));
 }
 
 #[test]

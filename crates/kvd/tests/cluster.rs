@@ -379,7 +379,7 @@ fn three_members_replicate_and_survive_leader_failure() {
 
     // Run the README's example of three members on one machine.
     let fifth = network.machine(5);
-    let output = fifth.run(&blocks(README, "Three servers as one", "sh").concat());
+    let output = fifth.run(&blocks(README, "Beyond one server", "sh").concat());
     assert!(output.contains("hello") && output.contains("127.0.0.1:7492"), "{output}");
     // `kvd cluster try` restarts a killed member.
     let output = fifth.run(
