@@ -1,15 +1,13 @@
 //! Command-line arguments of `kvd-bench`.
 
-use std::env;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::keys::Dist;
-use crate::load::{KEY_BYTES_MIN, Protocol};
+use crate::load::Protocol;
 use crate::scenarios::Trace;
-use crate::sides::SideName;
 
 /// Benchmark kvd's engine against other maps and caches, and generate load for servers
 #[derive(Parser)]
@@ -21,10 +19,8 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Compare the engine with other concurrent maps, and update the raw data and the report
+    /// Compare the gets of the engine and other concurrent maps, and update the raw data and the report
     Engine(EngineOptions),
-    /// Measure the memory use and speed of one map, and print the result as JSON
-    Memory(MemoryOptions),
     /// Compare cache hit ratios with exact LRU, the optimal policy, Valkey and Redis, and update the raw data and the report
     Eviction(EvictionOptions),
     /// Compare the engine with other maps on half gets and half sets, and print each measurement as JSON
@@ -41,117 +37,30 @@ pub(crate) enum Command {
 
 #[derive(Clone, Args)]
 pub(crate) struct Paths {
-    /// Directory for the raw data [default: docs/bench]
-    #[arg(long)]
-    pub(crate) raw_dir: Option<PathBuf>,
-    /// Report file, which is overwritten [default: docs/bench/tables.md]
-    #[arg(long)]
-    pub(crate) report: Option<PathBuf>,
-}
-
-impl Paths {
-    /// Defaults both paths to a temporary directory, so that a quick run does not overwrite real results.
-    fn make_temporary(&mut self) {
-        let directory = env::temp_dir().join("kvd-bench-quick");
-        self.raw_dir.get_or_insert_with(|| directory.clone());
-        self.report.get_or_insert_with(|| directory.join("tables.md"));
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Scenario {
-    /// Independent gets, and batched gets for kvd
-    Get,
-    /// Gets that each depend on the previous result
-    Chained,
-    /// Gets mixed with overwrites
-    Write,
-    /// Gets of a single key from all threads
-    Hot,
-    /// Writes of 16 keys, atomically and individually
-    Atomic,
-    /// Maximum put and get latency while a map grows
-    Growth,
-    /// Resident memory per key
-    Memory,
+    /// Directory for the raw data
+    #[arg(long, default_value = "bench/results")]
+    pub(crate) raw_dir: PathBuf,
+    /// Report file, whose sections on the engine and eviction are overwritten
+    #[arg(long, default_value = "docs/bench/tables.md")]
+    pub(crate) report: PathBuf,
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct EngineOptions {
-    /// Scenarios to run
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Scenario::value_variants().to_vec())]
-    pub(crate) scenarios: Vec<Scenario>,
-    /// Maps to measure
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = SideName::value_variants().to_vec())]
-    pub(crate) sides: Vec<SideName>,
-    /// Key counts to test
-    #[arg(long, value_delimiter = ',', value_parser = count, default_value = "1k,1m,10m,30m")]
-    pub(crate) keys: Vec<usize>,
-    /// Key distributions to test
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = [Dist::Uniform, Dist::Zipf])]
-    pub(crate) dist: Vec<Dist>,
+    /// Number of keys; all maps together need about 1 KB of memory for each key
+    #[arg(long, value_parser = count, default_value = "1m")]
+    pub(crate) keys: usize,
     /// Thread counts to test
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     pub(crate) threads: Vec<usize>,
-    /// Write percentages to test
-    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(0..=100), default_value = "0,1,5,50")]
-    pub(crate) writes: Vec<u32>,
     /// Number of rounds; each round measures every map on every workload
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) rounds: u32,
+    #[arg(long, default_value_t = 5, value_parser = positive)]
+    pub(crate) rounds: usize,
     /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 0.15)]
+    #[arg(long, default_value_t = 0.15, value_parser = positive_float)]
     pub(crate) seconds_per_cell: f64,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 64, value_parser = value_bytes)]
-    pub(crate) value_bytes: usize,
-    /// Final number of keys in the growth scenario
-    #[arg(long, value_parser = count, default_value = "10m")]
-    pub(crate) growth_keys: usize,
-    /// Number of rounds of the growth scenario
-    #[arg(long, default_value_t = 3)]
-    pub(crate) growth_rounds: u32,
-    /// Key counts for the memory scenario
-    #[arg(long, value_delimiter = ',', value_parser = count, default_value = "1m,10m")]
-    pub(crate) memory_keys: Vec<usize>,
-    /// Run a short smoke test with 1,000 keys; the results are not meaningful and go to a temporary directory by
-    /// default
-    #[arg(long)]
-    pub(crate) quick: bool,
     #[command(flatten)]
     pub(crate) paths: Paths,
-}
-
-impl EngineOptions {
-    /// Applies the overrides implied by `--quick`.
-    pub(crate) fn settled(mut self) -> Self {
-        if self.quick {
-            self.keys = vec![1_000];
-            self.rounds = 2;
-            self.seconds_per_cell = 0.001;
-            self.growth_keys = 10_000;
-            self.growth_rounds = 1;
-            self.memory_keys = vec![1_000];
-            self.paths.make_temporary();
-        }
-        self
-    }
-}
-
-#[derive(Clone, Args)]
-pub(crate) struct MemoryOptions {
-    /// Map to measure
-    #[arg(long, value_enum)]
-    pub(crate) side: SideName,
-    /// Number of keys to load
-    #[arg(long, value_parser = count, default_value = "10m")]
-    pub(crate) keys: usize,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 64, value_parser = value_bytes)]
-    pub(crate) value_bytes: usize,
-    /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 0.15)]
-    pub(crate) seconds_per_cell: f64,
 }
 
 #[derive(Clone, Args)]
@@ -187,8 +96,8 @@ pub(crate) struct RoundOptions {
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
     /// Number of rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) rounds: u32,
+    #[arg(long, default_value_t = 5, value_parser = positive)]
+    pub(crate) rounds: usize,
     /// Base duration of a measurement in seconds; `maps` uses 0.5 times this duration, and `journal` 1.5 times
     #[arg(long, default_value_t = 1.0, value_parser = positive_float)]
     pub(crate) seconds: f64,
@@ -217,7 +126,7 @@ pub(crate) struct LoadOptions {
     #[arg(long)]
     pub(crate) token: Option<String>,
     /// Send the operations in this JSON file instead of gets and sets; needs the Redis protocol
-    #[arg(long, conflicts_with_all = ["fill", "depth", "batch", "set_percent", "keys", "dist", "key_bytes", "value_bytes"])]
+    #[arg(long, conflicts_with_all = ["fill", "depth", "batch", "set_percent", "keys", "dist", "value_bytes"])]
     pub(crate) replay: Option<PathBuf>,
     /// Set all keys before measuring
     #[arg(long)]
@@ -225,9 +134,6 @@ pub(crate) struct LoadOptions {
     /// Number of active connections
     #[arg(long, default_value_t = 50, value_parser = positive)]
     pub(crate) connections: usize,
-    /// Number of additional connections that send nothing
-    #[arg(long, default_value_t = 0)]
-    pub(crate) idle: usize,
     /// Pipeline depth: the number of requests sent before waiting for responses
     #[arg(long, default_value_t = 1, value_parser = positive)]
     pub(crate) depth: usize,
@@ -246,14 +152,11 @@ pub(crate) struct LoadOptions {
     /// Key distribution
     #[arg(long, value_enum, default_value_t = Dist::Uniform)]
     pub(crate) dist: Dist,
-    /// Key size in bytes
-    #[arg(long, default_value_t = 16, value_parser = key_bytes)]
-    pub(crate) key_bytes: usize,
     /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = positive)]
     pub(crate) value_bytes: usize,
     /// Duration in seconds, plus 25% for warm-up
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = positive_float)]
     pub(crate) seconds: f64,
     /// Send this many requests without a warm-up, instead of running for a duration
     #[arg(long, value_parser = positive, conflicts_with = "seconds")]
@@ -268,9 +171,6 @@ pub(crate) struct LoadOptions {
     /// Process ID of the server, to report its CPU time and memory
     #[arg(long)]
     pub(crate) pid: Option<u32>,
-    /// Pin the load generator to this core
-    #[arg(long)]
-    pub(crate) core: Option<usize>,
 }
 
 #[derive(Clone, Args)]
@@ -288,15 +188,6 @@ fn positive(text: &str) -> Result<usize, String> {
         Ok(0) => Err("must be at least 1".to_owned()),
         Ok(number) => Ok(number),
         Err(error) => Err(format!("{error}")),
-    }
-}
-
-fn key_bytes(text: &str) -> Result<usize, String> {
-    let bytes = positive(text)?;
-    if bytes >= KEY_BYTES_MIN {
-        Ok(bytes)
-    } else {
-        Err(format!("must be at least {KEY_BYTES_MIN}, so that each key is unique"))
     }
 }
 

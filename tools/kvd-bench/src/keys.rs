@@ -11,6 +11,8 @@ use rand_distr::{Distribution, Zipf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const KEY_BYTES: usize = 16;
+/// The size of the values in the benchmarks of the engine and other maps.
+pub(crate) const VALUE_BYTES: usize = 64;
 
 /// The Zipf exponent used by YCSB and most cache benchmarks.
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -47,8 +49,8 @@ pub(crate) fn count(keys: usize) -> String {
 }
 
 /// Returns a value whose first byte is 0. Chained gets use that byte to create a data dependency.
-pub(crate) fn value(bytes: usize) -> Bytes {
-    (0..bytes).map(|index| index as u8).collect::<Vec<u8>>().into()
+pub(crate) fn value() -> Bytes {
+    (0..VALUE_BYTES).map(|index| index as u8).collect::<Vec<u8>>().into()
 }
 
 /// A distribution of accesses over keys.

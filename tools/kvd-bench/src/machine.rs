@@ -67,7 +67,8 @@ fn commit() -> String {
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
 
-    let changes = git(&["status", "--porcelain", "--untracked-files=no", "--", ":/", ":(top,exclude)docs/bench"]);
+    let sources = [":/", ":(top,exclude)bench/results", ":(top,exclude)docs/bench"];
+    let changes = git(&[&["status", "--porcelain", "--untracked-files=no", "--"], &sources[..]].concat());
     match git(&["rev-parse", "--short", "HEAD"]).zip(changes) {
         Some((commit, changes)) if changes.is_empty() => commit,
         Some((commit, _)) => format!("{commit}-dirty"),
@@ -81,7 +82,7 @@ pub(crate) fn command() -> String {
 }
 
 fn without_paths(mut arguments: impl Iterator<Item = String>) -> String {
-    const PATHS: [&str; 4] = ["--binary", "--peers", "--raw-dir", "--report"];
+    const PATHS: [&str; 3] = ["--peers", "--raw-dir", "--report"];
     let mut words = vec!["kvd-bench".to_owned()];
     while let Some(argument) = arguments.next() {
         if PATHS.contains(&argument.as_str()) {

@@ -12,6 +12,7 @@ mod machine;
 mod measure;
 mod report;
 mod results;
+mod rounds;
 mod scenarios;
 mod sides;
 
@@ -23,8 +24,7 @@ use args::{Arguments, Command};
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Engine(options) => scenarios::engine(&options.settled()),
-        Command::Memory(options) => scenarios::memory(&options),
+        Command::Engine(options) => scenarios::engine(&options),
         Command::Eviction(options) => scenarios::eviction(&options),
         Command::Maps(options) => scenarios::maps(&options),
         Command::Journal(options) => scenarios::journal(&options),

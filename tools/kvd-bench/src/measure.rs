@@ -1,4 +1,4 @@
-//! Times one workload on one map, with each thread pinned to a core.
+//! Times workloads on maps, with each thread pinned to a core.
 //!
 //! The clock is read about once per thousand operations. Independent gets overlap in the CPU and so measure throughput.
 //! To measure latency, a chained get derives its key from the previous value.
@@ -14,10 +14,11 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{self, KEY_BYTES, KeyCursor};
-use crate::sides::{Access, BATCH, Handle, Side};
+use crate::keys::{self, Dist, KeyCursor};
+use crate::rounds::alternate;
+use crate::sides::{Access, BATCH, Handle, Loaded, Side};
 
-/// Number of keys in a batched get or set.
+/// Number of keys in a batched get or a pipeline.
 pub(crate) const KEYS_PER_CALL: usize = 16;
 /// Number of batches between clock reads.
 const BATCHES_PER_CLOCK_READ: u64 = 16;
@@ -25,7 +26,7 @@ const BATCHES_PER_CLOCK_READ: u64 = 16;
 const WARM_UP: f64 = 0.1;
 
 /// The kind of operation to measure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Work {
     Get,
@@ -33,42 +34,49 @@ pub(crate) enum Work {
     ChainedGet,
     /// One call that gets [`KEYS_PER_CALL`] keys.
     BatchedGet,
-    /// Gets interleaved with the given percentage of sets.
-    Mixed(u32),
+    /// Gets that alternate with sets of existing keys.
+    Mixed,
     /// The operations of [`Work::Mixed`], in pipelines of [`KEYS_PER_CALL`].
-    Pipelined(u32),
-    /// Separate calls that set [`KEYS_PER_CALL`] keys.
-    SetSingly,
-    /// One call that sets [`KEYS_PER_CALL`] keys non-atomically.
-    BatchedSet,
-    /// One call that sets [`KEYS_PER_CALL`] keys atomically.
-    SetTogether,
+    Pipelined,
 }
 
-impl Work {
-    fn writes(self) -> bool {
-        match self {
-            Work::Get | Work::ChainedGet | Work::BatchedGet => false,
-            Work::Mixed(set_percent) | Work::Pipelined(set_percent) => set_percent > 0,
-            Work::SetSingly | Work::BatchedSet | Work::SetTogether => true,
-        }
-    }
+/// A combination of map, operation and thread count that is measured once per round.
+pub(crate) struct Lane<'a> {
+    pub(crate) map: &'a Loaded,
+    pub(crate) work: Work,
+    pub(crate) threads: usize,
+}
+
+/// Measures the lanes for `seconds` each, in alternating rounds. Returns each lane's nanoseconds per operation on one
+/// thread, for each round.
+pub(crate) fn compare(
+    lanes: &[Lane<'_>],
+    keys: usize,
+    dist: Dist,
+    rounds: usize,
+    seconds: f64,
+) -> anyhow::Result<Vec<Vec<f64>>> {
+    let sequence = &keys::sequence(dist, keys);
+    alternate(rounds, lanes, |round, lane| {
+        // Start at a new offset to avoid the keys that the previous round left in the CPU cache.
+        let start = round * sequence.len() / rounds;
+        (lane.map.measure)(&Job { work: lane.work, threads: lane.threads, sequence, start, seconds })
+    })
 }
 
 pub(crate) struct Job<'a> {
-    pub(crate) work: Work,
-    pub(crate) threads: usize,
-    pub(crate) keys: usize,
+    work: Work,
+    threads: usize,
     /// Key indices in access order. Each thread starts at a different offset.
-    pub(crate) sequence: &'a [u32],
+    sequence: &'a [u32],
     /// The first thread's offset in `sequence`.
-    pub(crate) start: usize,
-    pub(crate) seconds: f64,
+    start: usize,
+    seconds: f64,
 }
 
 /// Returns the mean time per key on one thread, in nanoseconds. Fails if there are fewer cores than threads, or if
 /// the writes commit nothing.
-pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow::Result<f64> {
+pub(crate) fn measure<S: Side>(side: &S, job: &Job<'_>) -> anyhow::Result<f64> {
     let cores = cores()?;
     ensure!(job.threads <= cores.len(), "cannot run {} threads on {} cores", job.threads, cores.len());
 
@@ -79,8 +87,8 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
             .map(|index| {
                 let barrier = &barrier;
                 let core = cores[index];
-                // Copy the value so that threads do not contend on its reference count.
-                let value = Bytes::copy_from_slice(value);
+                // Each thread has its own value, so that threads do not contend on its reference count.
+                let value = keys::value();
                 let start = job.start + index * (job.sequence.len() / job.threads);
                 scope.spawn(move || {
                     pin(core)?;
@@ -88,7 +96,7 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
                     let mut cursor = KeyCursor::new(job.sequence, start);
                     let mut handle = side.handle();
                     let mut out = vec![0; value.len()];
-                    let mut turn = Turn { cursor: &mut cursor, keys: job.keys, value: &value, out: &mut out };
+                    let mut turn = Turn { cursor: &mut cursor, value: &value, out: &mut out };
                     Ok(turn.run(&mut handle, job, barrier))
                 })
             })
@@ -99,7 +107,7 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
             .collect::<anyhow::Result<Vec<f64>>>()
     })?;
 
-    if job.work.writes() && revision_before.is_some() {
+    if matches!(job.work, Work::Mixed | Work::Pipelined) && revision_before.is_some() {
         ensure!(side.revision() > revision_before, "expected {:?} to commit, found the same revision", job.work);
     }
 
@@ -130,7 +138,6 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
 /// Per-thread state of a measurement.
 struct Turn<'a> {
     cursor: &'a mut KeyCursor<'a>,
-    keys: usize,
     value: &'a Bytes,
     /// Buffer that gets copy values into.
     out: &'a mut [u8],
@@ -142,17 +149,8 @@ impl Turn<'_> {
             Work::Get => time(handle, job, barrier, |access| self.get::<false>(access)),
             Work::ChainedGet => time(handle, job, barrier, |access| self.get::<true>(access)),
             Work::BatchedGet => time(handle, job, barrier, |access| self.get_batched(access)),
-            Work::Mixed(percent) => {
-                let mut due = 0;
-                time(handle, job, barrier, |access| self.mixed(access, percent, &mut due))
-            }
-            Work::Pipelined(percent) => {
-                let mut due = 0;
-                time(handle, job, barrier, |access| self.pipelined(access, percent, &mut due))
-            }
-            Work::SetSingly => time(handle, job, barrier, |access| self.set_singly(access)),
-            Work::BatchedSet => time(handle, job, barrier, |access| self.set_batched(access)),
-            Work::SetTogether => time(handle, job, barrier, |access| self.set_together(access)),
+            Work::Mixed => time(handle, job, barrier, |access| self.mixed(access)),
+            Work::Pipelined => time(handle, job, barrier, |access| self.pipelined(access)),
         }
     }
 
@@ -178,15 +176,15 @@ impl Turn<'_> {
     fn get_batched(&mut self, access: &mut impl Access) {
         for _ in 0..BATCH / KEYS_PER_CALL {
             let keys: [_; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(self.cursor.next()));
-            let found = access.get_many(&borrowed(&keys), self.out);
+            let found = access.get_many(&keys.each_ref().map(|key| &key[..]), self.out);
             assert!(found == KEYS_PER_CALL, "every key has a value");
         }
     }
 
-    fn mixed(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
-        for _ in 0..BATCH {
+    fn mixed(&mut self, access: &mut impl Access) {
+        for position in 0..BATCH {
             let index = self.cursor.next();
-            if is_set_due(percent, due) {
+            if is_set(position) {
                 access.set(&keys::key(index), self.value);
             } else {
                 self.get_one(access, index);
@@ -194,53 +192,17 @@ impl Turn<'_> {
         }
     }
 
-    fn pipelined(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
+    fn pipelined(&mut self, access: &mut impl Access) {
         for _ in 0..BATCH / KEYS_PER_CALL {
-            let pipeline = std::array::from_fn(|_| (keys::key(self.cursor.next()), is_set_due(percent, due)));
+            let pipeline = std::array::from_fn(|position| (keys::key(self.cursor.next()), is_set(position)));
             access.pipeline(&pipeline, self.value, self.out);
         }
     }
-
-    fn set_singly(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / KEYS_PER_CALL {
-            for key in self.neighbours() {
-                access.set(&key, self.value);
-            }
-        }
-    }
-
-    fn set_batched(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / KEYS_PER_CALL {
-            access.set_each(&borrowed(&self.neighbours()), self.value);
-        }
-    }
-
-    fn set_together(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / KEYS_PER_CALL {
-            access.set_many(&borrowed(&self.neighbours()), self.value);
-        }
-    }
-
-    /// Returns keys with consecutive indices, because an atomic set needs distinct keys. Their hashes are unrelated.
-    fn neighbours(&mut self) -> [[u8; KEY_BYTES]; KEYS_PER_CALL] {
-        let first = self.cursor.next() as usize;
-        std::array::from_fn(|offset| keys::key(((first + offset) % self.keys) as u32))
-    }
 }
 
-/// Returns true for `percent` of every 100 calls, evenly spaced. `due` carries the remainder between calls.
-#[inline]
-fn is_set_due(percent: u32, due: &mut u32) -> bool {
-    *due += percent;
-    let is_due = *due >= 100;
-    if is_due {
-        *due -= 100;
-    }
-    is_due
-}
-
-fn borrowed(keys: &[[u8; KEY_BYTES]; KEYS_PER_CALL]) -> [&[u8]; KEYS_PER_CALL] {
-    keys.each_ref().map(|key| &key[..])
+/// Returns whether the operation at this position of a mixed workload is a set.
+fn is_set(position: usize) -> bool {
+    position % 2 == 1
 }
 
 /// Returns nanoseconds per operation. Each call of `batch` must perform [`BATCH`] operations.

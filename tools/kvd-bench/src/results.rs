@@ -1,17 +1,18 @@
 //! The raw results, which are saved as JSON and read back to generate the report.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::args::Paths;
-use crate::keys::Dist;
+use crate::keys::{self, Dist};
 use crate::machine::Machine;
 use crate::measure::Work;
+use crate::rounds::median;
 use crate::sides::SideName;
 
 /// The timings of one map on one workload.
@@ -20,10 +21,14 @@ pub(crate) struct Cell {
     #[serde(flatten)]
     pub(crate) workload: Workload,
     pub(crate) side: SideName,
-    /// Group number. Maps in the same group were in memory together and were measured in the same rounds.
-    pub(crate) company: usize,
     /// Nanoseconds per operation on one thread, for each round.
     pub(crate) ns: Vec<f64>,
+}
+
+impl Cell {
+    pub(crate) fn median_ns(&self) -> f64 {
+        median(self.ns.iter().copied())
+    }
 }
 
 /// The parameters of an engine workload.
@@ -35,53 +40,17 @@ pub(crate) struct Workload {
     pub(crate) threads: usize,
 }
 
-/// Latencies measured while one map grew from empty.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Growth {
-    pub(crate) side: SideName,
-    pub(crate) keys: usize,
-    pub(crate) seconds: f64,
-    pub(crate) put: Latency,
-    pub(crate) get: Latency,
-}
-
-/// Latency percentiles in nanoseconds.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Latency {
-    pub(crate) count: u64,
-    pub(crate) p50: u64,
-    pub(crate) p99: u64,
-    pub(crate) p9999: u64,
-    pub(crate) max: u64,
-}
-
-/// Memory use and speed of one map, measured in a separate process.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct MemoryResult {
-    pub(crate) side: SideName,
-    pub(crate) keys: usize,
-    /// Memory use after the initial load.
-    pub(crate) loaded: Footprint,
-    /// Memory use after resizing every value, then removing and reinserting half of the keys.
-    pub(crate) churned: Footprint,
-    /// Nanoseconds per get of a uniformly chosen key on one thread, for each round.
-    pub(crate) get_ns: Vec<f64>,
-    pub(crate) set_ns: Vec<f64>,
-    /// Memory backed by huge pages at the end of the run.
-    pub(crate) huge_page_bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Footprint {
-    /// Growth in resident memory since before the map was created.
-    pub(crate) resident_bytes: u64,
-    /// Total size of the keys and values.
-    pub(crate) payload_bytes: u64,
-}
-
-impl Footprint {
-    pub(crate) fn overhead_per_key(&self, keys: usize) -> f64 {
-        (self.resident_bytes as f64 - self.payload_bytes as f64) / keys as f64
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let work = match self.work {
+            Work::Get => "gets",
+            Work::ChainedGet => "chained gets",
+            Work::BatchedGet => "gets in batches of 16",
+            Work::Mixed => "50% sets",
+            Work::Pipelined => "50% sets in pipelines of 16",
+        };
+        let unit = if self.threads == 1 { "thread" } else { "threads" };
+        write!(f, "{work}, {} keys, {}, {} {unit}", keys::count(self.keys), self.dist, self.threads)
     }
 }
 
@@ -90,16 +59,10 @@ impl Footprint {
 pub(crate) struct EngineResults {
     pub(crate) machine: Machine,
     pub(crate) command: String,
-    pub(crate) rounds: u32,
+    pub(crate) rounds: usize,
     pub(crate) seconds_per_cell: f64,
     pub(crate) value_bytes: usize,
-    /// Descriptions of the skipped measurements, with reasons.
-    pub(crate) left_out: Vec<String>,
     pub(crate) cells: Vec<Cell>,
-    pub(crate) growth: Vec<Growth>,
-    /// Scheduling pauses of the host itself, measured by one thread per core that only reads the clock.
-    pub(crate) noise: Vec<Latency>,
-    pub(crate) memory: Vec<MemoryResult>,
 }
 
 /// The output of `kvd-bench load`.
@@ -156,36 +119,27 @@ pub(crate) struct HitRatio {
 
 impl Paths {
     pub(crate) fn eviction(&self) -> PathBuf {
-        self.raw("eviction.json")
+        self.raw_dir.join("eviction.json")
     }
 
     pub(crate) fn engine(&self) -> PathBuf {
-        self.raw("engine.json")
-    }
-
-    pub(crate) fn report(&self) -> &Path {
-        self.report.as_deref().unwrap_or(Path::new("docs/bench/tables.md"))
-    }
-
-    pub(crate) fn raw_dir(&self) -> &Path {
-        self.raw_dir.as_deref().unwrap_or(Path::new("docs/bench"))
-    }
-
-    fn raw(&self, name: &str) -> PathBuf {
-        self.raw_dir().join(name)
+        self.raw_dir.join("engine.json")
     }
 }
 
 pub(crate) fn save(path: &Path, results: &impl Serialize) -> anyhow::Result<()> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    }
-
     let json = serde_json::to_string(results)? + "\n";
     // Put each result on its own line to keep diffs readable. The pattern cannot occur in a string, where the quote
     // would be escaped.
-    let json = json.replace("},{\"", "},\n{\"");
-    fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))
+    write(path, &json.replace("},{\"", "},\n{\""))
+}
+
+/// Writes a file, and creates its directory if necessary.
+pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    }
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Reads results from a JSON file, or returns `None` if the file does not exist.

@@ -14,21 +14,20 @@ fn bench() -> Command {
 }
 
 #[test]
-fn quick_engine_run_covers_all_scenarios() {
+fn engine_run_covers_all_workloads() {
     let directory = tempfile::tempdir().unwrap();
     let [raw, report] = ["raw", "benchmarks.md"].map(|name| directory.path().join(name));
     fs::write(&report, "## Results without raw data\n").unwrap();
-    bench().args(["engine", "--quick", "--raw-dir"]).arg(&raw).arg("--report").arg(&report).assert().success();
+    let options = ["--keys", "1k", "--rounds", "2", "--seconds-per-cell", "0.001"];
+    bench().arg("engine").args(options).arg("--raw-dir").arg(&raw).arg("--report").arg(&report).assert().success();
 
     let results: Value = serde_json::from_slice(&fs::read(raw.join("engine.json")).unwrap()).unwrap();
-    let count = |name: &str| results[name].as_array().unwrap().len();
-    // Count the expected measurements: gets on six maps plus kvd's batched gets, at two thread counts; chained gets on
-    // six maps; and three write percentages on five maps plus kvd's pipelines, at two thread counts.
-    let spread = (6 + 1) * 2 + 6 + (3 * 5 + 1) * 2;
-    // Add the hot-key workload on five maps at two thread counts, and three ways to set 16 keys.
-    assert_eq!(count("cells"), 2 * spread + 5 * 2 + 3);
-    assert_eq!([count("growth"), count("noise"), count("memory"), count("left_out")], [5, 1, 5, 0]);
-    for cell in results["cells"].as_array().unwrap() {
+    let cells = results["cells"].as_array().unwrap();
+    // Each distribution has gets on six sides and kvd's batched gets, at two thread counts, and chained gets on six sides.
+    let per_distribution = (6 + 1) * 2 + 6;
+    // One key is read on five maps at two thread counts.
+    assert_eq!(cells.len(), 2 * per_distribution + 5 * 2);
+    for cell in cells {
         let ns = cell["ns"].as_array().unwrap();
         assert_eq!(ns.len(), 2, "{cell}");
         assert!(ns.iter().all(|ns| ns.as_f64().unwrap() > 0.0), "{cell}");
@@ -36,7 +35,7 @@ fn quick_engine_run_covers_all_scenarios() {
 
     let text = fs::read_to_string(&report).unwrap();
     assert_eq!(text.lines().filter(|line| line.starts_with("## ")).collect::<Vec<_>>(), ["## Engine"]);
-    for section in ["Gets, 1 thread", "Gets and sets, 2 threads", "Atomic sets, 1 thread", "More threads", "Memory"] {
+    for section in ["Gets, 1 thread", "Chained gets, 1 thread", "Gets, 2 threads", "More threads"] {
         assert!(text.contains(&format!("\n### {section}\n")), "{section}: {text}");
     }
 

@@ -22,7 +22,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::thread::set_current_timer_slack;
 
 pub(crate) use replay::Replay;
-pub(crate) use request::{DIGITS, KEY_BYTES_MIN, Protocol, RequestFormat, digits};
+pub(crate) use request::{DIGITS, KEY_PREFIX, Protocol, RequestFormat, digits};
 use request::{KeySlot, Pipeline};
 use response::ExpectedResponse;
 pub(crate) use stream::Endpoint;

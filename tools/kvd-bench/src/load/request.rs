@@ -4,22 +4,20 @@
 use std::iter::repeat_n;
 
 use clap::ValueEnum;
-use minicbor::Encoder;
 
 use super::response::{ExpectedResponse, Rest};
+use crate::keys::KEY_BYTES;
 
 /// Number of decimal digits in a key index. The digits form the suffix of each key, and the prefix of each value that
 /// is long enough to hold them.
 pub(crate) const DIGITS: usize = 10;
-const PREFIX: &[u8] = b"key:";
-pub(crate) const KEY_BYTES_MIN: usize = PREFIX.len() + DIGITS;
+/// The part of a key that precedes its digits. Together, they have [`KEY_BYTES`] bytes.
+pub(crate) const KEY_PREFIX: &str = "key:00";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Protocol {
     /// kvd's REST API, with JSON batches
     Http,
-    /// kvd's REST API, with CBOR batches
-    Cbor,
     /// The Redis protocol
     Resp,
     /// memcached's text protocol
@@ -36,7 +34,6 @@ pub(crate) struct RequestFormat {
     pub(crate) batch: Option<usize>,
     /// Number of requests per pipeline.
     pub(crate) depth: usize,
-    pub(crate) key_bytes: usize,
     pub(crate) value_bytes: usize,
 }
 
@@ -90,7 +87,7 @@ impl RequestFormat {
         out.requests.push((is_set, slots[0]));
 
         match self.protocol {
-            Protocol::Http | Protocol::Cbor => self.http(is_set, &slots, out),
+            Protocol::Http => self.http(is_set, &slots, out),
             Protocol::Resp => self.resp(is_set, &slots, out),
             Protocol::Memcached => self.memcached(is_set, &slots, out),
         }
@@ -99,7 +96,7 @@ impl RequestFormat {
     fn http(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
         if self.batch.is_none() {
             out.text(if is_set { "PUT /v1/keys/" } else { "GET /v1/keys/" });
-            self.key(slots[0], out);
+            out.key(slots[0]);
             out.text(" HTTP/1.1\r\nHost: localhost\r\n");
             if is_set {
                 out.text(&format!("Content-Length: {}\r\n\r\n", self.value_bytes));
@@ -111,16 +108,10 @@ impl RequestFormat {
         }
 
         let mut body = Pipeline::default();
-        let format = if self.protocol == Protocol::Cbor {
-            self.cbor(is_set, slots, &mut body);
-            "application/cbor"
-        } else {
-            self.json(is_set, slots, &mut body);
-            "application/json"
-        };
+        self.json(is_set, slots, &mut body);
 
         out.text(if is_set { "POST /v1/mset" } else { "POST /v1/mget" });
-        out.text(&format!(" HTTP/1.1\r\nHost: localhost\r\nContent-Type: {format}\r\nAccept: {format}\r\n"));
+        out.text(" HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAccept: application/json\r\n");
         out.text(&format!("Content-Length: {}\r\n\r\n", body.bytes.len()));
         let begin = out.bytes.len();
         out.bytes.append(&mut body.bytes);
@@ -133,7 +124,7 @@ impl RequestFormat {
         for (nth, slot) in slots.iter().enumerate() {
             out.text(if nth > 0 { "," } else { "" });
             out.text(if is_set { "{\"key\":\"" } else { "\"" });
-            self.key(*slot, out);
+            out.key(*slot);
             if is_set {
                 out.text("\",\"value\":\"");
                 self.value(*slot, out);
@@ -143,31 +134,6 @@ impl RequestFormat {
             }
         }
         out.text("]}");
-    }
-
-    fn cbor(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
-        const INFALLIBLE: &str = "writing to a Vec cannot fail";
-        let (fields, list) = if is_set { (1, "items") } else { (2, "keys") };
-        out.cbor().map(fields).expect(INFALLIBLE);
-        if !is_set {
-            out.cbor().str("require_all").and_then(|encoder| encoder.bool(true)).expect(INFALLIBLE);
-        }
-        out.cbor().str(list).and_then(|encoder| encoder.array(slots.len() as u64)).expect(INFALLIBLE);
-
-        for slot in slots {
-            if is_set {
-                out.cbor().map(2).and_then(|encoder| encoder.str("key")).expect(INFALLIBLE);
-            }
-            out.cbor().bytes_len(self.key_bytes as u64).expect(INFALLIBLE);
-            self.key(*slot, out);
-            if is_set {
-                out.cbor()
-                    .str("value")
-                    .and_then(|encoder| encoder.bytes_len(self.value_bytes as u64))
-                    .expect(INFALLIBLE);
-                self.value(*slot, out);
-            }
-        }
     }
 
     fn resp(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
@@ -181,8 +147,8 @@ impl RequestFormat {
 
         out.text(&format!("*{words}\r\n${}\r\n{command}\r\n", command.len()));
         for slot in slots {
-            out.text(&format!("${}\r\n", self.key_bytes));
-            self.key(*slot, out);
+            out.text(&format!("${KEY_BYTES}\r\n"));
+            out.key(*slot);
             if is_set {
                 out.text(&format!("\r\n${}\r\n", self.value_bytes));
                 self.value(*slot, out);
@@ -198,7 +164,7 @@ impl RequestFormat {
         }
         for slot in slots {
             out.text(if is_set { "set " } else { " " });
-            self.key(*slot, out);
+            out.key(*slot);
             if is_set {
                 out.text(&format!(" 0 0 {}\r\n", self.value_bytes));
                 self.value(*slot, out);
@@ -208,16 +174,6 @@ impl RequestFormat {
         if !is_set {
             out.text("\r\n");
         }
-    }
-
-    fn key(&self, slot: KeySlot, out: &mut Pipeline) {
-        out.bytes.extend(self.key_start());
-        out.digits(slot);
-    }
-
-    /// Returns the part of a key that precedes its digits.
-    fn key_start(&self) -> impl Iterator<Item = u8> {
-        PREFIX.iter().copied().chain(repeat_n(b'0', self.key_bytes - KEY_BYTES_MIN))
     }
 
     /// Appends a value that starts with its key's digits, so that responses can be verified.
@@ -236,13 +192,9 @@ impl RequestFormat {
         let digits_at = (value_bytes >= DIGITS && !is_set).then_some(0);
 
         let (start, rest, value_at) = match (self.protocol, is_set) {
-            (Protocol::Http | Protocol::Cbor, _) if self.batch.is_some() => {
-                ("HTTP/1.1 200".into(), Rest::Body(None), None)
-            }
-            (Protocol::Http | Protocol::Cbor, true) => ("HTTP/1.1 20".into(), Rest::Body(Some(0)), None),
-            (Protocol::Http | Protocol::Cbor, false) => {
-                ("HTTP/1.1 200".into(), Rest::Body(Some(value_bytes)), digits_at)
-            }
+            (Protocol::Http, _) if self.batch.is_some() => ("HTTP/1.1 200".into(), Rest::Body(None), None),
+            (Protocol::Http, true) => ("HTTP/1.1 20".into(), Rest::Body(Some(0)), None),
+            (Protocol::Http, false) => ("HTTP/1.1 200".into(), Rest::Body(Some(value_bytes)), digits_at),
             (Protocol::Resp, true) => ("+OK\r\n".into(), Rest::Bytes(0), None),
             (Protocol::Resp, false) => {
                 let each = format!("${value_bytes}\r\n");
@@ -254,7 +206,7 @@ impl RequestFormat {
                 (stored.into(), Rest::Bytes((keys - 1) * stored.len()), None)
             }
             (Protocol::Memcached, false) => {
-                let start: Vec<u8> = b"VALUE ".iter().copied().chain(self.key_start()).collect();
+                let start = format!("VALUE {KEY_PREFIX}").into_bytes();
                 let sizes = format!(" 0 {value_bytes}\r\n").len();
                 let each = start.len() + DIGITS + sizes + value_bytes + 2;
                 let rest = keys * each - start.len() + "END\r\n".len();
@@ -270,8 +222,9 @@ impl Pipeline {
         self.bytes.extend_from_slice(text.as_bytes());
     }
 
-    fn cbor(&mut self) -> Encoder<&mut Vec<u8>> {
-        Encoder::new(&mut self.bytes)
+    fn key(&mut self, slot: KeySlot) {
+        self.text(KEY_PREFIX);
+        self.digits(slot);
     }
 
     fn digits(&mut self, slot: KeySlot) {

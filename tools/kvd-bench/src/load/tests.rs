@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use super::*;
 
 fn format(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes: usize) -> RequestFormat {
-    RequestFormat { protocol, set_percent, batch, depth: 2, key_bytes: 16, value_bytes }
+    RequestFormat { protocol, set_percent, batch, depth: 2, value_bytes }
 }
 
 /// Returns the first pipeline, with key indices starting at 7.
@@ -60,7 +60,7 @@ fn pipelines_match_the_set_percentage() {
 /// Response templates for a get. `N` stands for the last digit of the key.
 const RESPONSES: [(Protocol, Option<usize>, &str); 5] = [
     (Protocol::Http, None, "HTTP/1.1 200 OK\r\nContent-Length: 11\r\nETag: \"a\"\r\n\r\n000000000Nv"),
-    (Protocol::Cbor, Some(2), "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n12345"),
+    (Protocol::Http, Some(2), "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n12345"),
     (Protocol::Resp, None, "$11\r\n000000000Nv\r\n"),
     (Protocol::Resp, Some(2), "*2\r\n$11\r\n000000000Nv\r\n$11\r\n0000000009v\r\n"),
     (Protocol::Memcached, None, "VALUE key:00000000000N 0 11\r\n000000000Nv\r\nEND\r\n"),

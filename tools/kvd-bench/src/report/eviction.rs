@@ -1,7 +1,7 @@
 //! Renders the eviction section of the report: the hit ratio of each cache on each trace.
 
-use super::statistics::{count, distinct};
-use super::tables::table;
+use super::{distinct, facts, table};
+use crate::keys::count;
 use crate::results::{EvictionResults, HitRatio};
 
 const SETUP: &str = "\
@@ -15,12 +15,10 @@ const KEYS: &str = "The table shows the number of keys in each cache at the end 
 
 pub(super) fn section(results: &EvictionResults) -> String {
     let EvictionResults { machine, memory_bytes, keys, requests, value_bytes, ratios, .. } = results;
-    let facts = [
+    let servers: Vec<String> = results.servers.iter().map(|(name, version)| format!("{name} {version}")).collect();
+    let facts = facts([
         ("machine", format!("{}, {} cores, Linux {}", machine.cpu, machine.cores, machine.kernel)),
-        (
-            "servers",
-            results.servers.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join("; "),
-        ),
+        ("servers", servers.join("; ")),
         ("version of kvd's engine", machine.versions.get("kvd-engine").cloned().unwrap_or_default()),
         ("memory of each cache", format!("{:.1} MiB", *memory_bytes as f64 / f64::from(1 << 20))),
         (
@@ -28,25 +26,24 @@ pub(super) fn section(results: &EvictionResults) -> String {
             format!("{} requests, popular keys of {}, values of {value_bytes} bytes", count(*requests), count(*keys)),
         ),
         ("command", format!("`{}`", results.command)),
-    ];
-    let facts = facts.into_iter().map(|(what, value)| vec![what.to_owned(), value]).collect();
+    ]);
 
-    let traces = distinct(ratios, |ratio| &ratio.trace);
-    let caches = distinct(ratios, |ratio| &ratio.cache);
-    let head: Vec<&str> = std::iter::once("traffic").chain(caches.iter().copied()).collect();
-    let rows = |show: &dyn Fn(&HitRatio) -> String| -> Vec<Vec<String>> {
-        let cell = |trace: &str, cache: &str| {
-            let found = ratios.iter().find(|ratio| ratio.trace == trace && ratio.cache == cache);
-            found.map_or_else(String::new, show)
-        };
-        let row = |trace: &&str| {
-            std::iter::once((*trace).to_owned()).chain(caches.iter().map(|cache| cell(trace, cache))).collect()
-        };
-        traces.iter().map(row).collect()
-    };
-
-    let hits = table(&head, rows(&|ratio| format!("{:.2}%", 100.0 * ratio.hit_ratio))).unwrap_or_default();
-    let key_counts = table(&head, rows(&|ratio| ratio.keys.to_string())).unwrap_or_default();
-    let facts = table(&["", ""], facts).unwrap_or_default();
+    let hits = by_trace_and_cache(ratios, |ratio| format!("{:.2}%", 100.0 * ratio.hit_ratio));
+    let key_counts = by_trace_and_cache(ratios, |ratio| ratio.keys.to_string());
     format!("{SETUP}\n\n{facts}\n### Hits\n\n{hits}\n### Keys\n\n{KEYS}\n\n{key_counts}")
+}
+
+/// Renders a table with a row for each trace and a column for each cache.
+fn by_trace_and_cache(ratios: &[HitRatio], format_cell: fn(&HitRatio) -> String) -> String {
+    let caches = distinct(ratios.iter().map(|ratio| ratio.cache.as_str()));
+    let mut rows = Vec::new();
+    for trace in distinct(ratios.iter().map(|ratio| &ratio.trace)) {
+        let mut row = vec![trace.clone()];
+        for cache in &caches {
+            let found = ratios.iter().find(|ratio| ratio.trace == *trace && ratio.cache == *cache);
+            row.push(found.map(format_cell).unwrap_or_default());
+        }
+        rows.push(row);
+    }
+    table(&[&["traffic"], &caches[..]].concat(), rows)
 }

@@ -15,7 +15,7 @@ use rustix::event::epoll;
 
 use crate::args::FloorOptions;
 use crate::keys::KEY_BYTES;
-use crate::load::{DIGITS, digits};
+use crate::load::{DIGITS, KEY_PREFIX, digits};
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -111,7 +111,7 @@ fn pair(index: u32, value_bytes: usize) -> (Vec<u8>, Vec<u8>) {
     let digits = digits(index);
     let mut value = digits.to_vec();
     value.resize(value_bytes.max(DIGITS), b'v');
-    ([b"key:00", &digits[..]].concat(), value)
+    ([KEY_PREFIX.as_bytes(), &digits].concat(), value)
 }
 
 impl Connection {

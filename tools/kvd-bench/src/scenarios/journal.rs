@@ -13,10 +13,11 @@ use kvd_engine::{Config, Engine, Position};
 use kvd_journal::{Options, Policy, RealDisk};
 use kvd_types::{Command, Key, Set};
 
-use super::rounds::{PIPELINED, VALUE_BYTES, in_order, record};
+use super::{PIPELINED, record};
 use crate::args::JournalOptions;
 use crate::keys::{self, KEY_BYTES, KeyCursor};
 use crate::measure::{self, KEYS_PER_CALL, pin, thread_cpu_seconds};
+use crate::rounds::{alternate, ratios};
 
 /// The server's default fsync interval.
 const FSYNC_INTERVAL_MS: u64 = 1_000;
@@ -29,29 +30,37 @@ const COMMITS_MAX: u64 = 8_000_000;
 /// The number of groups of [`KEYS_PER_CALL`] sets between clock reads.
 const GROUPS_PER_CLOCK_READ: u64 = 64;
 
+struct Sample {
+    commits_per_second: f64,
+    /// The CPU time of all writers per commit.
+    writer_ns: f64,
+    /// The CPU time of the flusher per commit.
+    flusher_ns: f64,
+}
+
 pub(crate) fn journal(options: &JournalOptions) -> anyhow::Result<()> {
     let cores = measure::cores()?;
     ensure!(cores.len() >= 2, "the journal benchmark needs two cores");
 
-    for round in 1..=options.run.rounds {
-        for (side, is_pipelined) in [("kvd", false), (PIPELINED, true)] {
-            let mut rates = [0.0; 2];
-            for &(threads, label) in in_order(round, &[(1, "One thread"), (2, "Two threads")]) {
-                let (rate, writer_ns, flusher_ns) = measure_sets(options, &cores[..threads], is_pipelined)?;
-                record(&format!("{label}: commits/s"), side, rate);
-                record(&format!("{label}: writer CPU per commit, ns"), side, writer_ns);
-                record(&format!("{label}: flusher CPU per commit, ns"), side, flusher_ns);
-                rates[threads - 1] = rate;
-            }
-            record("Two threads / one thread", side, rates[1] / rates[0]);
+    for (side, is_pipelined) in [("kvd", false), (PIPELINED, true)] {
+        let measure = |_, &threads: &usize| measure_sets(options, &cores[..threads], is_pipelined);
+        let by_threads = alternate(options.run.rounds, &[1, 2], measure)?;
+
+        for (label, samples) in ["One thread", "Two threads"].into_iter().zip(&by_threads) {
+            let values = |metric: fn(&Sample) -> f64| samples.iter().map(metric);
+            record(&format!("{label}: commits/s"), side, values(|sample| sample.commits_per_second));
+            record(&format!("{label}: writer CPU per commit, ns"), side, values(|sample| sample.writer_ns));
+            record(&format!("{label}: flusher CPU per commit, ns"), side, values(|sample| sample.flusher_ns));
         }
+
+        let speedups = ratios(&by_threads[1], &by_threads[0], |sample| sample.commits_per_second);
+        record("Two threads / one thread", side, speedups);
     }
     Ok(())
 }
 
-/// Runs one writer on each of `cores`. Returns the commits per second, and the CPU time per commit of the writers and of
-/// the flusher, in nanoseconds.
-fn measure_sets(options: &JournalOptions, cores: &[usize], is_pipelined: bool) -> anyhow::Result<(f64, f64, f64)> {
+/// Runs one writer on each of `cores`.
+fn measure_sets(options: &JournalOptions, cores: &[usize], is_pipelined: bool) -> anyhow::Result<Sample> {
     let data = tempfile::Builder::new().prefix("bench-journal.").tempdir_in(&options.dir);
     let data = data.with_context(|| format!("cannot create a directory in {}", options.dir.display()))?;
     let config = Config::default();
@@ -99,7 +108,11 @@ fn measure_sets(options: &JournalOptions, cores: &[usize], is_pipelined: bool) -
     let commits = commits as f64;
     let seconds = written.iter().map(|(_, elapsed, _)| elapsed.as_secs_f64()).fold(0.0, f64::max);
     let writer_seconds = written.iter().map(|(.., cpu_seconds)| cpu_seconds).sum::<f64>();
-    Ok((commits / seconds, writer_seconds * 1e9 / commits, flusher_seconds * 1e9 / commits))
+    Ok(Sample {
+        commits_per_second: commits / seconds,
+        writer_ns: writer_seconds * 1e9 / commits,
+        flusher_ns: flusher_seconds * 1e9 / commits,
+    })
 }
 
 /// Sets the keys of `sequence` until `is_over(elapsed, commits)` returns true. Returns the commits, the elapsed time, and
@@ -113,7 +126,7 @@ fn set_until(
     let _reuse = crate::allocator::reuse();
     let mut worker = engine.worker();
     let mut cursor = KeyCursor::new(sequence, 0);
-    let value = keys::value(VALUE_BYTES);
+    let value = keys::value();
     let start = Instant::now();
     let mut commits = 0;
 

@@ -13,11 +13,10 @@ use serde::Deserialize;
 use crate::args::LoadOptions;
 use crate::keys;
 use crate::load::{Clients, Endpoint, Protocol, Replay, RequestFormat, Traffic, Workload};
-use crate::measure::{pin, thread_cpu_seconds};
+use crate::measure::thread_cpu_seconds;
 use crate::results::{ServerUsage, Turn};
 
 pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
-    ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
     let needs_resp = options.token.is_some() || options.replay.is_some();
     ensure!(!needs_resp || options.protocol == Protocol::Resp, "--token and --replay need --protocol resp");
 
@@ -27,7 +26,6 @@ pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
         set_percent: options.set_percent,
         batch: options.batch,
         depth: options.depth,
-        key_bytes: options.key_bytes,
         value_bytes: options.value_bytes,
     };
     if options.fill {
@@ -42,12 +40,8 @@ pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
         Box::new(Traffic::new(&format, options.keys as u32, &sequence)?)
     };
 
-    let _idle = Clients::connect(&endpoint, options.idle)?;
     let clients = Clients::connect(&endpoint, options.connections)?;
     let mut generator = Generator { clients, workload, rate: options.rate, pid: options.pid };
-    if let Some(core) = options.core {
-        pin(core)?;
-    }
 
     if options.interactive {
         return generator.measure_periods();

@@ -1,32 +1,28 @@
 //! `kvd-bench maps` compares the engine with other concurrent maps on two threads, with half gets and half sets.
 
-use super::rounds::{PIPELINED, VALUE_BYTES, in_order, record};
+use super::{PIPELINED, record};
 use crate::args::RoundOptions;
-use crate::keys::{self, Dist};
-use crate::measure::{Job, Work};
+use crate::keys::Dist;
+use crate::measure::{self, Lane, Work};
 use crate::sides::SideName;
 
-const MAPS: [SideName; 5] = [SideName::Kvd, SideName::Papaya, SideName::Dashmap, SideName::Scc, SideName::Shards];
 const METRICS: [(&str, Dist); 2] =
     [("Uniform: million operations/s", Dist::Uniform), ("Zipf: million operations/s", Dist::Zipf)];
 const THREADS: usize = 2;
-const SET_PERCENT: u32 = 50;
 
 pub(crate) fn maps(options: &RoundOptions) -> anyhow::Result<()> {
-    let RoundOptions { keys, rounds, seconds } = *options;
-    let maps = MAPS.map(|name| (name, name.load(keys, &keys::value(VALUE_BYTES))));
-    let mut sides: Vec<_> = maps.iter().map(|(name, map)| (name.to_string(), map, Work::Mixed(SET_PERCENT))).collect();
-    sides.insert(1, (PIPELINED.to_owned(), &maps[0].1, Work::Pipelined(SET_PERCENT)));
+    let kvd = SideName::Kvd.load(options.keys);
+    let peers = SideName::PEERS.map(|side| side.load(options.keys));
+
+    let lane = |map, work| Lane { map, work, threads: THREADS };
+    let mut lanes = vec![lane(&kvd, Work::Mixed), lane(&kvd, Work::Pipelined)];
+    lanes.extend(peers.iter().map(|map| lane(map, Work::Mixed)));
 
     for (metric, dist) in METRICS {
-        let sequence = &keys::sequence(dist, keys);
-        for round in 1..=rounds {
-            // Start at a new offset to avoid the keys that the previous round left in the CPU cache.
-            let start = round as usize * sequence.len() / rounds as usize;
-            for (name, map, work) in in_order(round, &sides) {
-                let job = Job { work: *work, threads: THREADS, keys, sequence, start, seconds: seconds / 2.0 };
-                record(metric, name, THREADS as f64 * 1e3 / map.measure(&job)?);
-            }
+        let times = measure::compare(&lanes, options.keys, dist, options.rounds, options.seconds / 2.0)?;
+        for (lane, ns) in lanes.iter().zip(times) {
+            let side = if lane.work == Work::Pipelined { PIPELINED } else { lane.map.side.name() };
+            record(metric, side, ns.iter().map(|ns| THREADS as f64 * 1e3 / ns));
         }
     }
     Ok(())

@@ -1,20 +1,25 @@
-//! The benchmark scenarios. For fairness, each round of a timed comparison measures every implementation.
+//! The benchmark scenarios, one for each subcommand.
 
 mod engine;
 mod eviction;
 mod floor;
-mod growth;
 mod journal;
 mod load;
 mod maps;
-mod memory;
-mod rounds;
 
 pub(crate) use engine::engine;
 pub(crate) use eviction::{Trace, eviction};
 pub(crate) use floor::floor;
-pub(crate) use growth::{Grown, grow};
 pub(crate) use journal::journal;
 pub(crate) use load::load;
 pub(crate) use maps::maps;
-pub(crate) use memory::{measure_memory, memory};
+
+/// The name of the side that sends pipelines to the engine.
+const PIPELINED: &str = "kvd, 16 pipelined";
+
+/// Prints each round's value of a metric as a line of JSON, for `bench/aims.py`. Its targets use these names.
+fn record(name: &str, side: &str, values: impl IntoIterator<Item = f64>) {
+    for value in values {
+        anstream::println!("{}", serde_json::json!({ "name": name, "side": side, "value": value }));
+    }
+}

@@ -10,7 +10,7 @@ pub(super) struct Dashmap(DashMap<Box<[u8]>, Box<[u8]>, Hasher>);
 impl Side for Dashmap {
     type Handle<'a> = &'a Dashmap;
 
-    fn empty(_keys: usize, _value_bytes: usize) -> Self {
+    fn empty(_keys: usize) -> Self {
         Dashmap(DashMap::with_hasher(Hasher::default()))
     }
 
@@ -45,9 +45,5 @@ impl Access for &Dashmap {
     /// Replaces only the value, to avoid allocating the key again.
     fn set(&mut self, key: &[u8], value: &Bytes) {
         *self.0.get_mut(key).expect("the key exists") = value[..].into();
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        self.0.remove(key);
     }
 }

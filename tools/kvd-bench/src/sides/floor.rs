@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 use bytes::Bytes;
 
 use super::{Access, Handle, Hasher, Side};
-use crate::keys;
+use crate::keys::{self, VALUE_BYTES};
 
 const LINE_BYTES: usize = 64;
 const SLOTS: usize = LINE_BYTES / size_of::<u32>();
@@ -42,21 +42,22 @@ impl Floor {
 impl Side for Floor {
     type Handle<'a> = &'a Floor;
 
-    fn empty(keys: usize, value_bytes: usize) -> Self {
-        let record_bytes = value_bytes.next_multiple_of(LINE_BYTES);
+    fn empty(keys: usize) -> Self {
+        let record_bytes = VALUE_BYTES.next_multiple_of(LINE_BYTES);
         let records = vec![0; keys * record_bytes + LINE_BYTES];
         Floor {
             buckets: vec![Bucket([FREE; SLOTS]); keys.div_ceil(KEYS_PER_BUCKET)],
             first: records.as_ptr().align_offset(LINE_BYTES),
             records,
             record_bytes,
-            value_bytes,
+            value_bytes: VALUE_BYTES,
             hasher: Hasher::default(),
         }
     }
 
-    fn load(keys: usize, value: &Bytes) -> Self {
-        let mut floor = Self::empty(keys, value.len());
+    fn load(keys: usize) -> Self {
+        let mut floor = Self::empty(keys);
+        let value = keys::value();
         let mut records = 0;
         for index in 0..keys {
             let (bucket, slot) = floor.slot(&keys::key(index as u32));
@@ -64,7 +65,7 @@ impl Side for Floor {
             if *slot == FREE {
                 *slot = records;
                 let at = floor.first + records as usize * floor.record_bytes;
-                floor.records[at..at + value.len()].copy_from_slice(value);
+                floor.records[at..at + value.len()].copy_from_slice(&value);
                 records += 1;
             }
         }
@@ -103,14 +104,10 @@ impl Access for &Floor {
     fn set(&mut self, _key: &[u8], _value: &Bytes) {
         read_only();
     }
-
-    fn remove(&mut self, _key: &[u8]) {
-        read_only();
-    }
 }
 
 fn read_only() -> ! {
-    unreachable!("no scenario writes to the floor: see SideName::is_map")
+    unreachable!("no scenario writes to the floor")
 }
 
 #[cfg(test)]
@@ -119,16 +116,16 @@ mod tests {
 
     #[test]
     fn all_keys_resolve_and_few_collide() {
-        let value = keys::value(100);
-        let floor = Floor::load(10_000, &value);
+        let value = keys::value();
+        let floor = Floor::load(10_000);
         let slots = floor.buckets.iter().flat_map(|bucket| bucket.0);
         let record_count = slots.filter(|&slot| slot != FREE).count();
         assert!((8_400..8_800).contains(&record_count), "{record_count}");
 
         let mut out = [0xff; 128];
         for index in 0..10_000 {
-            assert_eq!((&floor).get(&keys::key(index), &mut out), Some(100));
-            assert_eq!(out[..100], value[..]);
+            assert_eq!((&floor).get(&keys::key(index), &mut out), Some(VALUE_BYTES));
+            assert_eq!(out[..VALUE_BYTES], value[..]);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Found, Position, Worker};
-use kvd_types::{Command, Delete, Key, Reply, Set};
+use kvd_types::{Command, Key, Reply, Set};
 
 use super::{Access, Handle, Pipeline, Side};
 
@@ -19,7 +19,7 @@ pub(super) struct Session<'a> {
 impl Side for Kvd {
     type Handle<'a> = Session<'a>;
 
-    fn empty(_keys: usize, _value_bytes: usize) -> Self {
+    fn empty(_keys: usize) -> Self {
         Kvd(Engine::open(Config::default()))
     }
 
@@ -43,12 +43,6 @@ impl<'s> Handle for Session<'s> {
     }
 }
 
-impl Session<'_> {
-    fn execute(&mut self, command: &Command<'_>) {
-        self.engine.execute(&mut self.worker, command).expect("keys and values are within the limits");
-    }
-}
-
 impl Access for &mut Session<'_> {
     #[inline]
     fn get(&mut self, key: &[u8], out: &mut [u8]) -> Option<usize> {
@@ -60,11 +54,8 @@ impl Access for &mut Session<'_> {
     }
 
     fn set(&mut self, key: &[u8], value: &Bytes) {
-        self.execute(&Command::Set(Set::new(borrowed(key), value.clone())));
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        self.execute(&Command::Delete(Delete::new(borrowed(key))));
+        let command = Command::Set(Set::new(borrowed(key), value.clone()));
+        self.engine.execute(&mut self.worker, &command).expect("keys and values are within the limits");
     }
 
     fn get_many(&mut self, keys: &[&[u8]], out: &mut [u8]) -> usize {
@@ -74,13 +65,6 @@ impl Access for &mut Session<'_> {
             black_box(&*out);
         });
         count
-    }
-
-    fn set_each(&mut self, keys: &[&[u8]], value: &Bytes) {
-        let sets: Vec<_> = keys.iter().map(|key| Command::Set(Set::new(borrowed(key), value.clone()))).collect();
-        self.engine.execute_batch(&mut self.worker, &sets, Position::NONE, |_, reply, _| {
-            reply.expect("keys and values are within the limits");
-        });
     }
 
     fn pipeline(&mut self, pipeline: &Pipeline, value: &Bytes, out: &mut [u8]) {
@@ -99,11 +83,6 @@ impl Access for &mut Session<'_> {
                 black_box(&*out);
             }
         });
-    }
-
-    fn set_many(&mut self, keys: &[&[u8]], value: &Bytes) {
-        let sets = keys.iter().map(|key| Set::new(borrowed(key), value.clone())).collect();
-        self.execute(&Command::MultiSet { sets });
     }
 }
 

@@ -13,7 +13,7 @@ type Pinned<'a> = HashMapRef<'a, Box<[u8]>, Box<[u8]>, Hasher, LocalGuard<'a>>;
 impl Side for Papaya {
     type Handle<'a> = &'a Papaya;
 
-    fn empty(_keys: usize, _value_bytes: usize) -> Self {
+    fn empty(_keys: usize) -> Self {
         Papaya(HashMap::with_hasher(Hasher::default()))
     }
 
@@ -47,9 +47,5 @@ impl Access for Pinned<'_> {
 
     fn set(&mut self, key: &[u8], value: &Bytes) {
         HashMapRef::insert(self, key.into(), value[..].into());
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        HashMapRef::remove(self, key);
     }
 }

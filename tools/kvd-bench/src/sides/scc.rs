@@ -10,7 +10,7 @@ pub(super) struct Scc(HashMap<Box<[u8]>, Box<[u8]>, Hasher>);
 impl Side for Scc {
     type Handle<'a> = &'a Scc;
 
-    fn empty(_keys: usize, _value_bytes: usize) -> Self {
+    fn empty(_keys: usize) -> Self {
         Scc(HashMap::with_hasher(Hasher::default()))
     }
 
@@ -49,9 +49,5 @@ impl Access for &Scc {
         // Return the old value so that it is freed after the lock is released.
         let old = self.0.update_sync(key, |_, old| std::mem::replace(old, new));
         old.expect("the key exists");
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        self.0.remove_sync(key);
     }
 }

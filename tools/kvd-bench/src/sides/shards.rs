@@ -38,7 +38,7 @@ impl Shards {
 impl Side for Shards {
     type Handle<'a> = &'a Shards;
 
-    fn empty(_keys: usize, _value_bytes: usize) -> Self {
+    fn empty(_keys: usize) -> Self {
         let shards = (0..SHARDS).map(|_| Shard(RwLock::new(HashTable::new()))).collect();
         Shards { shards, hasher: Hasher::default() }
     }
@@ -89,13 +89,5 @@ impl Access for &Shards {
         std::mem::swap(&mut entry.value, &mut new);
         // Release the lock before the old value is freed.
         drop(table);
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        let (hash, shard) = self.find(key);
-        let mut table = shard.write();
-        if let Ok(entry) = table.find_entry(hash, |entry| *entry.key == *key) {
-            entry.remove();
-        }
     }
 }
