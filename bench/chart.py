@@ -1,18 +1,16 @@
-"""Draws docs/benchmarks.svg, the README's chart, from the raw data in docs/bench. It measures nothing."""
+"""Draws docs/benchmarks.svg, the README's chart, from the raw data in bench/results. It measures nothing."""
 
-import json
 import math
 from html import escape
-from pathlib import Path
 from typing import NamedTuple
 
 import aims_report
 import driver
+import unpipelined
 from workloads import report
+from workloads.mixes import MIX_NAMES
 
-from harness.checks import expect
-
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+from harness.commands import ROOT
 
 # The axis is logarithmic, so half the cost and twice the cost have bars of the same length.
 TICKS = (0.5, 1, 2)
@@ -54,74 +52,53 @@ class Bar(NamedTuple):
 
 class Group(NamedTuple):
     title: str
-    command: str
-    processors: list[str]
+    # The raw data, whose machines the heading names.
+    parts: list[driver.Part]
     bars: list[Bar]
 
 
-def peer_ratio(costs: dict[str, list[float]]) -> driver.Ratio:
-    """Compares kvd with the better peer of each round. `costs` has each server's costs by round."""
-    return driver.ratio(costs["kvd"], *(rounds for server, rounds in costs.items() if server != "kvd"))
-
-
-def rest_group() -> Group:
-    benchmarks = aims_report.read(DOCS / "bench/aims.json")
-    rows = [
-        ("GET, compared with fasthttp", "requests", "Plain GET, us", "kvd"),
-        ("GET, compared with a bare epoll loop", "http", aims_report.HTTP_GET_CPU, "kvd"),
-        ("GET, 16 pipelined, compared with a bare epoll loop", "http", "GET, 16 pipelined: server CPU per request, us", "kvd"),
-        ("Get of 100 keys in JSON", "batches", "Get of 100 keys: server CPU per key, us", "kvd, JSON"),
-        ("Set of 100 keys in JSON", "batches", aims_report.MSET_CPU, "kvd, JSON"),
-        ("PUT with an fsync before each response", "durable", "Server CPU per write, us", "kvd, HTTP"),
-    ]
-
-    bars = []
-    processors = set()
-    for label, benchmark, metric, side in rows:
-        results = benchmarks[benchmark]
-        ratio = aims_report.ratio(results["metrics"], metric, side)
-        expect(ratio.rounds, f"found no rounds for `{label}`: install that server, and run `make bench-aims ONLY={benchmark}`")
-        bars.append(Bar(label, ratio))
-        processors.add(results["machine"]["cpu"])
-
-    return Group("REST", "make bench-aims", sorted(processors), bars)
-
-
-def redis_group() -> Group:
-    results = json.loads((DOCS / "bench/redis.json").read_text())
-    labels = [
-        "GET",
-        "GET, 16 pipelined",
-        "SET",
-        "SET, 16 pipelined",
-        "INCR, 16 pipelined",
-        "EVAL of a rate limiter, 16 pipelined",
-        "SETBIT in 1 KiB, 16 pipelined",
-        "Resident memory per key, 2 million keys",
-    ]
-
-    bars = [Bar(label, peer_ratio(results["rows"][label])) for label in labels]
-    return Group("Redis protocol", "make bench-redis", results["processor"], bars)
-
-
-def commands_group() -> Group:
-    results = json.loads((DOCS / "bench/commands.json").read_text())
-
-    cases = report.ordinary_cases(report.from_json(results["commands"]))
-    reads = [row for row in cases if not row.is_write()]
-    writes = [row for row in cases if row.is_write()]
+def unpipelined_group() -> Group:
+    part = driver.published("unpipelined")["unpipelined"]
+    ratios = {case.title: unpipelined.peer_ratio(part, case) for case in unpipelined.CASES}
 
     bars = [
-        Bar(f"Geometric mean of {len(reads)} read cases", report.mean_cpu_ratio(reads)),
-        Bar(f"Geometric mean of {len(writes)} write cases", report.mean_cpu_ratio(writes)),
+        Bar("REST GET, compared with fasthttp's GET", ratios["REST GET"]),
+        Bar("REST PUT, compared with fasthttp's GET", ratios["REST PUT"]),
+        Bar("GET over the Redis protocol", ratios["GET"]),
+        Bar("SET over the Redis protocol", ratios["SET"]),
     ]
-    for name, row in report.from_json(results["mixes"]).items():
-        # The other rows have a fixed rate, or a worker on each core.
-        if name in report.MIX_MAX:
-            bars.append(Bar(f"Application mix: {name}", row.ratio("cpu_us")))
+    return Group("Without pipelining", [part], bars)
 
-    processors = sorted({*results["processor"], *results.get("mixes_setup", results)["processor"]})
-    return Group("All data commands, except copies of large values", "make bench-commands", processors, bars)
+
+def aims_group() -> Group:
+    parts = driver.published("aims")
+    rows = [
+        ("REST get of 100 keys in JSON", parts["batches"], aims_report.MGET_CPU, "kvd, JSON"),
+        ("REST set of 100 keys in JSON", parts["batches"], aims_report.MSET_CPU, "kvd, JSON"),
+        ("REST PUT with an fsync before each response", parts["durable"], aims_report.DURABLE_CPU, "kvd, HTTP"),
+        ("Resident memory per key, 2 million keys", parts["memory"], aims_report.MEMORY_PER_KEY, "kvd"),
+    ]
+
+    bars = [Bar(label, driver.peer_ratio(part["rows"][metric], side)) for label, part, metric, side in rows]
+    return Group("Other work", [part for _, part, _, _ in rows], bars)
+
+
+def commands_group(part: driver.Part) -> Group:
+    rows = report.from_json(part)
+    bars = [Bar(label, rows[title].ratio("cpu_us")) for label, title in report.EXAMPLES.items()]
+
+    cases = report.ordinary_cases(rows)
+    reads = [row for row in cases if not row.is_write()]
+    writes = [row for row in cases if row.is_write()]
+    bars.append(Bar(f"Geometric mean of {len(reads)} read cases", report.mean_cpu_ratio(reads)))
+    bars.append(Bar(f"Geometric mean of {len(writes)} write cases, without large copies", report.mean_cpu_ratio(writes)))
+    return Group("Pipelined Redis commands", [part], bars)
+
+
+def mixes_group(part: driver.Part, build: str) -> Group:
+    rows = report.from_json(part)
+    bars = [Bar(name, rows[name].ratio("cpu_us", build)) for name in MIX_NAMES]
+    return Group(f"Application mixes, {report.BUILDS[build]}", [part], bars)
 
 
 def position(ratio: float) -> float:
@@ -156,7 +133,7 @@ def draw_bar(bar: Bar, top: int) -> list[str]:
 
 def draw_group(group: Group, top: int) -> list[str]:
     """Draws a heading, the grid and the bars. The group takes one row for each bar, and one for the heading."""
-    source = escape(f"{group.command}, on {' and '.join(group.processors)}")
+    source = escape(" and ".join(sorted({part["machine"] for part in group.parts})))
     note = f'<tspan dx="10" class="note">{source}</tspan>'
     elements = [f'<text x="{MARGIN}" y="{top + 14}" class="heading">{escape(group.title)} {note}</text>']
 
@@ -203,8 +180,12 @@ def draw(groups: list[Group]) -> str:
 
 
 def main() -> None:
-    chart = draw([rest_group(), redis_group(), commands_group()])
-    (DOCS / "benchmarks.svg").write_text(chart, encoding="utf-8")
+    commands = driver.published("commands")
+    groups = [unpipelined_group(), commands_group(commands["commands"])]
+    groups += [mixes_group(commands["mixes"], build) for build in report.builds(commands["mixes"])]
+    groups.append(aims_group())
+
+    (ROOT / "docs/benchmarks.svg").write_text(draw(groups), encoding="utf-8")
 
 
 if __name__ == "__main__":

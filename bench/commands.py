@@ -1,14 +1,12 @@
 """Compares every data command and five application mixes with the newest Valkey and Redis.
 
-The servers run as in `make bench-redis`, and docs/benchmarks.md describes the method. The cases are in workloads/catalog.py.
-A data command without a case fails the run, and so does an error reply. A missed target is only reported.
-With `--only mixes`, an existing --output file keeps its results for the commands.
+docs/benchmarks.md describes the method. The cases are in workloads/catalog.py, and the mixes in workloads/mixes.py.
+A data command without a case fails the run, and so does an error reply.
 """
 
 import argparse
 import collections
 import gc
-import json
 import os
 import random
 import sys
@@ -21,16 +19,14 @@ from workloads import catalog, mix_runner, report
 from workloads.case import Case
 from workloads.case_runner import Budget, Runner
 from workloads.datasets import Dataset, Shape
-from workloads.mixes import MIXES
+from workloads.mixes import MIX_NAMES, MIXES
 from workloads.phases import BUSY, WARM_UP, Phase, measure_round
 from workloads.report import Row
-from workloads.subject import Sample, Subject
+from workloads.subject import Subject
 
 from harness.checks import Failure
 from harness.commands import TARGET_DIR
 from harness.process import Lab, temporary_lab
-
-MIX_NAMES = [*MIXES, "bullmq"]
 
 # The phases at a fixed rate, each of which lasts a second.
 PACED_OPERATIONS = [Phase(rate, rate) for rate in (1_000, 5_000, 20_000)]
@@ -53,7 +49,7 @@ def supported_commands(program: Program, options: argparse.Namespace) -> set[str
     with new_lab(options) as lab:
         flags = Subject(lab, program, takes_snapshots=False).command_flags()
 
-    if program.name == "kvd" and (missing := catalog.uncovered(flags)):
+    if program.is_kvd and (missing := catalog.uncovered(flags)):
         raise Failure(f"found no case for {', '.join(missing)}; add one to bench/workloads/catalog.py")
     return set(flags)
 
@@ -136,34 +132,24 @@ def measure_bullmq(programs: list[Program], options: argparse.Namespace) -> dict
     return rows
 
 
-def compare(programs: list[Program], options: argparse.Namespace) -> None:
-    versions = driver.versions(programs)
-    print(", ".join(map(str, programs)), end="\n\n")
+def compare_cases(programs: list[Program], options: argparse.Namespace) -> None:
+    if rows := measure_cases(programs, options):
+        part = driver.new_part(programs, options.rounds, report.to_json(rows))
+        driver.save_part(options.output, "commands", part)
+        print(report.commands_report(part), flush=True)
 
-    cases = measure_cases(programs, options)
-    if cases:
-        report.print_cases(cases, list(versions))
 
-    mixes: dict[str, Row] = {}
+def compare_mixes(programs: list[Program], options: argparse.Namespace) -> None:
+    rows: dict[str, Row] = {}
     for name in MIX_NAMES:
         if name in options.only or "mixes" in options.only:
             print(f"measuring {name}", file=sys.stderr)
-            mixes |= measure_mix(name, programs, options) if name in MIXES else measure_bullmq(programs, options)
-    if mixes:
-        report.print_mixes(mixes, list(versions))
+            rows |= measure_mix(name, programs, options) if name in MIXES else measure_bullmq(programs, options)
 
-    results = {"versions": versions, "commands": json_rows(cases), "mixes": json_rows(mixes)}
-    if options.only == ["mixes"] and options.output and options.output.exists():
-        setup = {"processor": driver.processor(), "versions": versions}
-        results = json.loads(options.output.read_text()) | {"mixes": results["mixes"], "mixes_setup": setup}
-    driver.write_json(options.output, results, indent=None)
-
-
-def json_rows(rows: dict[str, Row]) -> dict[str, list[object]]:
-    def json_round(samples: dict[str, Sample]) -> object:
-        return {server: report.json_sample(sample) for server, sample in samples.items()}
-
-    return {title: list(map(json_round, row.rounds)) for title, row in rows.items()}
+    if rows:
+        part = driver.new_part(programs, options.rounds, report.to_json(rows))
+        driver.save_part(options.output, "mixes", part)
+        print(report.mixes_report(part), end="")
 
 
 def parse_options() -> argparse.Namespace:
@@ -175,6 +161,7 @@ def parse_options() -> argparse.Namespace:
     driver.add_kvd_bench_option(parser)
     add = parser.add_argument
     add("--only", nargs="+", type=str.lower, default=["commands", "mixes"], help=f"Select {choices}")
+    add("--release", type=driver.absolute_path, help="Also run the mixes on the profile-guided kvd in this directory")
     add("--work", type=Path, default=TARGET_DIR / "bench-commands", help="Set a directory on a disk for the servers' data")
     add("--cpu-ms", type=float, default=40, help="Set the server CPU time after which a case ends (default: 40)")
     add("--mix-seconds", type=float, default=1, help="Set the time at each fixed rate; it also scales the busy phases")
@@ -192,21 +179,25 @@ def parse_options() -> argparse.Namespace:
 def main() -> None:
     options = parse_options()
     options.work.mkdir(parents=True, exist_ok=True)
-    programs = [driver.find_kvd(options.bin_dir)]
+    kvd = driver.find_kvd(options.bin_dir)
     if options.check:
-        check(programs[0], options)
+        check(kvd, options)
         return
 
+    releases = [driver.find_kvd(options.release, report.RELEASE)] if options.release else []
+    peers = []
     if not options.kvd_only:
         driver.expect_two_cores()
-        programs += driver.find_peers(options.peers)
+        peers = driver.find_peers(options.peers)
 
     os.sched_setaffinity(0, CORES[1:] or CORES)
     # The blocked clients exceed the usual soft limit of 1,024 open files.
     driver.raise_file_limit()
     # A pause of the garbage collector would leave the server idle in the middle of a case.
     gc.disable()
-    compare(programs, options)
+
+    compare_cases([kvd, *peers], options)
+    compare_mixes([kvd, *releases, *peers], options)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What all benchmarks share: options, errors, the programs to compare, alternating rounds, ratios, tables and JSON.
+"""What all benchmarks share: options, errors, the programs to compare, alternating rounds, ratios, tables and raw data.
 
 A side is one of the things that a benchmark compares. A round measures every side once.
 """
@@ -16,14 +16,19 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass
 from http.client import HTTPException
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypedDict, TypeVar
 
 from harness.checks import Failure, expect
-from harness.commands import TARGET_DIR, output
+from harness.commands import ROOT, TARGET_DIR, output
 from harness.programs import program
 
 Side = TypeVar("Side")
 Result = TypeVar("Result")
+
+# The results of each side by round. The name of a side begins with `kvd`, unless the side is an alternative to kvd.
+Sides = Mapping[str, Sequence[float]]
+
+RESULTS_DIR = ROOT / "bench/results"
 
 # The cores that the benchmark may use, before it pins itself.
 CORES = sorted(os.sched_getaffinity(0))
@@ -37,6 +42,10 @@ class Program:
     name: str
     version: str
     path: Path
+
+    @property
+    def is_kvd(self) -> bool:
+        return self.path.name == "kvd"
 
     def __str__(self) -> str:
         return f"{self.name} {self.version}"
@@ -58,8 +67,10 @@ class Ratio:
         """Whether the rounds disagree about the winner. A draw in a round counts as disagreement."""
         return min(self.rounds) <= 1 <= max(self.rounds)
 
-    def with_range(self) -> str:
-        result = "tie" if self.is_tie else self._format(self.median)
+    def with_range(self, *, names_ties: bool = True) -> str:
+        if not self.rounds:
+            return ""
+        result = "tie" if names_ties and self.is_tie else self._format(self.median)
         return f"{result} ({self._format(min(self.rounds))} to {self._format(max(self.rounds))})"
 
     def __str__(self) -> str:
@@ -70,6 +81,16 @@ class Ratio:
     @staticmethod
     def _format(number: float) -> str:
         return f"{number:,.0f}" if number >= 100 else f"{number:.2f}"
+
+
+class Part(TypedDict):
+    """The raw data of one part of a benchmark. A file in bench/results maps names to such parts."""
+
+    machine: str
+    rounds: int
+    # The version of each program.
+    versions: dict[str, str]
+    rows: dict[str, Any]
 
 
 def run(main: Callable[[], None]) -> None:
@@ -103,7 +124,7 @@ def new_parser(
     if parts:
         add("--only", nargs="+", choices=list(parts), default=list(parts), help="Select the parts to run")
     if has_output:
-        add("--output", type=Path, help="Write the results of every round to this file, as JSON")
+        add("--output", type=Path, help="Update the raw data in this JSON file")
     return parser
 
 
@@ -128,8 +149,8 @@ def identify(name: str, path: Path) -> Program:
     return Program(name, output(path, "--version").split()[-1], path)
 
 
-def find_kvd(bin_dir: Path) -> Program:
-    return identify("kvd", bin_dir / "kvd")
+def find_kvd(bin_dir: Path, name: str = "kvd") -> Program:
+    return identify(name, bin_dir / "kvd")
 
 
 def find_peer(name: str, other_builds: Path | None = None) -> Program:
@@ -151,13 +172,10 @@ def find_peers(other_builds: Path | None = None) -> list[Program]:
     return [find_peer(name, other_builds) for name in PINNED_PEERS]
 
 
-def versions(programs: Iterable[Program]) -> dict[str, str]:
-    return {each.name: each.version for each in programs}
-
-
-def processor() -> list[str]:
-    """Returns the processor's model name, if the kernel reports one."""
-    return re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[:1]
+def machine() -> str:
+    """Returns the number of cores and the processor's model, which some kernels do not report."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{len(CORES)} cores of {model[1] if model else os.uname().machine}"
 
 
 def expect_two_cores() -> None:
@@ -203,22 +221,32 @@ def alternate(rounds: int, sides: Sequence[Side], measure: Callable[[Side], Resu
     return results
 
 
-def best_by_round(sides: Iterable[Sequence[float]], better: Callable[[Sequence[float]], float] = min) -> list[float]:
-    return [better(results) for results in zip(*sides, strict=True)]
-
-
 def ratio(ours: Sequence[float], *others: Sequence[float], better: Callable[[Sequence[float]], float] = min) -> Ratio:
     """Divides each round's result by the best result of the other sides in that round, unless that result is zero."""
     if not ours or not others:
         return Ratio([])
-    return Ratio([result / best for result, best in zip(ours, best_by_round(others, better), strict=True) if best])
+
+    best_results = [better(results) for results in zip(*others, strict=True)]
+    return Ratio([result / best for result, best in zip(ours, best_results, strict=True) if best])
 
 
-def median_cell(results: Iterable[float], unit: str) -> str:
-    """Formats a median with three significant digits, or as an integer if it has more."""
+def alternatives(sides: Sides) -> list[Sequence[float]]:
+    return [results for name, results in sides.items() if not name.startswith("kvd")]
+
+
+def peer_ratio(sides: Sides, side: str = "kvd", better: Callable[[Sequence[float]], float] = min) -> Ratio:
+    """Compares a side with the best alternative to kvd in each round."""
+    return ratio(sides[side], *alternatives(sides), better=better)
+
+
+def median_cell(results: Sequence[float], unit: str = "") -> str:
+    """Formats a median with three significant digits, or as an integer if it has more. No results give an empty cell."""
+    if not results:
+        return ""
+
     median = statistics.median(results)
-    number = f"{median:,.0f}" if median >= 100 else f"{median:#.3g}".rstrip(".")
-    return f"{number} {unit}"
+    number = f"{median:,.0f}" if median >= 100 or median == 0 else f"{median:#.3g}".rstrip(".")
+    return f"{number} {unit}".rstrip()
 
 
 def comparison_cells(sides: Collection[Sequence[float]], unit: str) -> list[str]:
@@ -245,7 +273,35 @@ def print_row(*cells: object) -> None:
     print(table_row(cells), end="", flush=True)
 
 
-def write_json(path: Path | None, results: Mapping[str, object], indent: int | None = 1) -> None:
-    """Writes the results and the processor's name, if --output has named a file."""
-    if path:
-        path.write_text(json.dumps({"processor": processor(), **results}, indent=indent) + "\n")
+def new_part(programs: Iterable[Program], rounds: int, rows: dict[str, Any]) -> Part:
+    return Part(machine=machine(), rounds=rounds, versions={build.name: build.version for build in programs}, rows=rows)
+
+
+def setup_line(part: Part) -> str:
+    programs = [f"{name} {version}" for name, version in part["versions"].items()]
+    return f"Setup: {', '.join(programs)}; {part['machine']}; rounds: {part['rounds']}.\n"
+
+
+def print_setup(programs: Iterable[Program], rounds: int) -> None:
+    """Names the programs and the machine in the output of a benchmark that keeps no raw data."""
+    print(f"\n{setup_line(new_part(programs, rounds, {}))}", flush=True)
+
+
+def read_parts(path: Path) -> dict[str, Part]:
+    parts: dict[str, Part] = json.loads(path.read_text())
+    return parts
+
+
+def published(benchmark: str) -> dict[str, Part]:
+    return read_parts(RESULTS_DIR / f"{benchmark}.json")
+
+
+def save_part(path: Path | None, name: str, part: Part) -> None:
+    """Replaces one part of the raw data, if --output has named a file. Each part has its own line."""
+    if not path:
+        return
+
+    parts = read_parts(path) if path.exists() else {}
+    parts[name] = part
+    lines = [f"{json.dumps(key)}: {json.dumps(value)}" for key, value in parts.items()]
+    path.write_text("{\n" + ",\n".join(lines) + "\n}\n")

@@ -207,21 +207,6 @@ def print_results(results: dict[tuple[str, str], list[Result]]) -> None:
         driver.print_row(fault, system, f"{acknowledged:,}", f"{lost:,}", f"{statistics.median(pauses):.1f}, {max(pauses):.1f} s")
 
 
-def print_settings(rounds: int, kvd: driver.Program, valkey: driver.Program) -> None:
-    def quoted(settings: Settings) -> str:
-        return ", ".join(f"`{name} {value}`" for name, value in settings.items())
-
-    client_version = output(program("libraries-python"), "-c", "import redis; print(redis.__version__)")
-
-    print(f"\nRounds: {rounds}. Writes are totals. Machine: {os.cpu_count()} cores, {''.join(driver.processor())}.\n")
-    print(f"- {kvd}: three members with `--sentinel` and the default `cluster.election_timeout` of 1 s.")
-    print(f"- {valkey}: a master and two replicas with {quoted(VALKEY_SETTINGS)}.")
-    print(f"  The second configuration adds {quoted(MIN_REPLICAS_SETTINGS)}.")
-    print(f"- Valkey's Sentinels: three, with a quorum of {SENTINEL_QUORUM}, {quoted(SENTINEL_SETTINGS)}.")
-    print(f"- {CLIENT} {client_version}: timeouts of {CLIENT_TIMEOUT_SECONDS} s, no retries and no WAIT.")
-    print(f"  It sends one SET at a time, and pauses for {PAUSE_SECONDS * 1000:.0f} ms after each response or error.")
-
-
 def main() -> None:
     parser = driver.new_parser(__doc__, rounds=3)
     parser.add_argument("--trial", nargs=2, help=argparse.SUPPRESS)
@@ -236,13 +221,15 @@ def main() -> None:
     # The trials have no network, so everything is installed first.
     kvd = driver.find_kvd(options.bin_dir)
     valkey = driver.find_peer("Valkey")
-    for name in ["unshare", "ip", "nft", "redis-cli", "libraries-python"]:
+    for name in ["unshare", "ip", "nft", "redis-cli"]:
         program(name)
+    python = program("libraries-python")
+    client = driver.Program(CLIENT, output(python, "-c", "import redis; print(redis.__version__)"), python)
 
     cases = list(itertools.product(FAULTS, SYSTEMS))
     results = driver.alternate(options.rounds, cases, lambda case: run_isolated_trial(options.bin_dir, *case))
     print_results(results)
-    print_settings(options.rounds, kvd, valkey)
+    driver.print_setup([kvd, valkey, client], options.rounds)
 
 
 if __name__ == "__main__":

@@ -4,52 +4,40 @@ The counts do not depend on the machine's load. The server has a journal. Each c
 case of a write fails unless the revision advances. Needs valgrind and a C compiler.
 
 The cases `rest-*` use 50 connections without pipelining. All other cases use one connection.
-
-The cases `cluster-*` and `partitions-*` count all threads of one of three nodes, which leads the groups of the keys that are
-written. Their counts include timers and heartbeats, so they grow on a busy machine. They simulate no caches, because that
-would slow the node down until it loses its leaderships.
 """
 
 import itertools
 import json
+import math
 import random
 import shutil
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import driver
 from workloads import rest_requests
 from workloads.http_pipeline import HttpPipeline, encode_http
 from workloads.rest_requests import CONNECTIONS, RestRequest
 from workloads.scripts import TOKEN_BUCKET, sha
+from workloads.store import check_commits
 
-from harness.checks import Failure, wait_while
-from harness.cluster import SLOTS, Cluster, Mode, slot_of
+from harness.checks import Failure
 from harness.commands import output
 from harness.process import Lab, temporary_lab
 from harness.programs import program
 from harness.resp import Argument, encode
-from harness.server import UNAVAILABLE, Server, Settings
+from harness.server import Server, Settings
 
 KEYS = 4_096
 VALUE_BYTES = 64
 REQUESTS = 1_024
 DEPTH = 16
-NODES = 3
-# With the default of 64, a node under valgrind is too slow to keep its leaderships.
-PARTITIONS = 6
-# How long nodes may take to form a cluster and place its leaders, under valgrind.
-FORMATION_SECONDS = 300
-REPORT_SECONDS = 2
-# The longest election timeout keeps the slow node in the lead, and has the fewest heartbeats.
-ELECTION_SECONDS = 5
 
+CALLGRIND = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes", "--compress-strings=no"]
 # The simulated caches are fixed, so that all machines count the same. The last level has the size of a usual L2 cache.
-CACHES = ["--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
+CACHES = ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
 
 RANDOM = random.Random(0)
 SERIAL = itertools.count(1)
@@ -102,8 +90,6 @@ class Case:
     replies: int = 1
     requests: int = REQUESTS
     fsync: str = "interval"
-    # The number of partitions of a store with several nodes, 0 for a cluster without partitions, or None for a standalone server.
-    partitions: int | None = None
     # A request that many connections send. It replaces `request` and `setup`.
     rest: RestRequest | None = None
 
@@ -222,36 +208,7 @@ CASES = [
         requests=64,
     ),
     *map(rest_case, rest_requests.ROUTES + rest_requests.CLIENTS),
-    Case("cluster-set-1", "SET in a cluster, not pipelined", set_string, depth=1, requests=512, partitions=0),
-    Case("cluster-set", "SET in a cluster", set_string, requests=4_096, partitions=0),
-    Case("partitions-set-1", "SET in partitions, not pipelined", set_string, depth=1, requests=512, partitions=PARTITIONS),
-    Case("partitions-set", "SET in partitions", set_string, partitions=PARTITIONS),
 ]
-
-
-def callgrind(work: Path, *options: str) -> list[str]:
-    """Returns the start of a command that writes its profiles to `work`."""
-    command = [str(program("valgrind")), "--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes"]
-    return [*command, "--compress-strings=no", f"--callgrind-out-file={work}/profile", *options]
-
-
-def profile(server: Server, send: Callable[[], None], revision: Callable[[], int], commits_min: float) -> list[Path]:
-    """Counts one call of `send` in an instrumented process, and returns the profiles."""
-    work = server.lab.directory
-    for stale in work.glob("profile.*"):
-        stale.unlink()
-
-    before = revision()
-    # The first run warms up the server and the simulated caches.
-    send()
-    output("callgrind_control", "--zero", server.pid)
-    send()
-    output("callgrind_control", "--dump", server.pid)
-
-    commits = revision() - before
-    if commits < 2 * commits_min:
-        raise Failure(f"expected at least {2 * commits_min:.0f} commits in two runs, found {commits}")
-    return list(work.glob("profile.*"))
 
 
 class Session:
@@ -262,7 +219,8 @@ class Session:
         output("cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_clock.c"))
         # valgrind counts `rep movsb` once for each byte, so glibc must copy with vector instructions instead.
         environment = {"LD_PRELOAD": str(library), "GLIBC_TUNABLES": "glibc.cpu.x86_rep_movsb_threshold=1000000000"}
-        wrapper = callgrind(lab.directory, "--separate-threads=yes", "--cache-sim=yes", *CACHES)
+        wrapper = [str(program("valgrind")), *CALLGRIND, *CACHES]
+        wrapper += ["--separate-threads=yes", f"--callgrind-out-file={lab.directory}/profile"]
         settings: Settings = {"server.workers": 1, "storage.fsync": fsync, "storage.snapshot_journal_bytes": "64GiB"}
         self.server = Server(lab, settings=settings, wrapper=wrapper, environment=environment)
 
@@ -319,115 +277,23 @@ class Session:
             return self.count(case, send)
 
     def count(self, case: Case, send: Callable[[], None]) -> Path:
+        """Counts one call of `send`, and returns the profile of the worker thread."""
+        work = self.server.lab.directory
+        for stale in work.glob("profile.*"):
+            stale.unlink()
+
         output("callgrind_control", "--instr=on", self.server.pid)
-        threads = profile(self.server, send, self.revision, case.commits_min * case.requests)
+        revision_before = self.revision()
+        # The first run warms up the server and the simulated caches.
+        send()
+        output("callgrind_control", "--zero", self.server.pid)
+        send()
+        output("callgrind_control", "--dump", self.server.pid)
+        check_commits(self.revision() - revision_before, math.ceil(2 * case.commits_min * case.requests))
         output("callgrind_control", "--instr=off", self.server.pid)
 
-        runtimes = [path for path in threads if "tokio::runtime::io::driver" in path.read_text()]
+        runtimes = [path for path in work.glob("profile.*") if "tokio::runtime::io::driver" in path.read_text()]
         return max(runtimes, key=lambda path: totals(path)["Ir"])
-
-
-class ClusterSession:
-    """Three nodes, of which the first runs under callgrind and has the client's connection.
-
-    It uses only settings and routes that release 0.1.2 has, so that it can compare old builds too.
-    """
-
-    def __init__(self, lab: Lab, partitions: int) -> None:
-        self.partitions = partitions
-        settings: Settings = {"server.workers": 1, "cluster.election_timeout": f"{ELECTION_SECONDS}s"}
-        self.measured = Server(lab, "measured", settings, wrapper=callgrind(lab.directory, "--fair-sched=yes"))
-        self.others = [Server(lab, f"node{number}", settings) for number in range(1, NODES)]
-        for node in Cluster([self.measured, *self.others], Mode.PARTITIONS if partitions else Mode.CLUSTER, partitions).nodes:
-            node.start()
-        self.wait_for("the nodes", self.is_healthy)
-
-        # Instrumenting stalls the node, which can cost it its leaderships.
-        output("callgrind_control", "--instr=on", self.measured.pid)
-        time.sleep(2 * ELECTION_SECONDS)
-        self.wait_for("the instrumented node", self.is_healthy)
-        self.wait_for("the leaders", self.are_leaders_placed if partitions else self.take_leadership)
-
-        self.resp = lab.cleanup.enter_context(self.measured.connect())
-        # The server closes a new connection that stays silent.
-        self.resp.call("PING")
-
-    def wait_for(self, what: str, is_done: Callable[[], bool]) -> None:
-        def find_problem() -> str | None:
-            self.measured.expect_running()
-            try:
-                return None if is_done() else f"still waiting for {what}. {self.measured.log_tail()}"
-            except UNAVAILABLE as error:
-                return f"still waiting for {what}: {error}"
-
-        wait_while(find_problem, FORMATION_SECONDS, interval_s=0.5)
-
-    def call(self, path: str, method: str = "GET") -> Any:
-        """Sends a request to a node that is not measured."""
-        return json.loads(self.others[0].request(method, f"/v1/{path}", timeout_s=30) or "null")
-
-    def is_healthy(self) -> bool:
-        health = self.call("health")
-        return bool(health["healthy"] and health["copies"] == NODES)
-
-    def are_leaders_placed(self) -> bool:
-        return all(place["leader"] == place["wanted"][0] for place in self.call("partitions")["partitions"])
-
-    def first_member(self) -> Any:
-        members = self.call("cluster")["members"]
-        return next(member for member in members if member["address"] == self.measured.cluster_address)
-
-    def take_leadership(self) -> bool:
-        """Returns whether the first node is the leader, and otherwise asks for a transfer."""
-        member = self.first_member()
-        if member["role"] == "leader":
-            return True
-
-        self.call(f"admin/lead?member={member['id']}", "POST")
-        return False
-
-    def led_partitions(self) -> set[int]:
-        """Returns the partitions that the first node leads. A cluster without partitions counts as partition 0."""
-        member = self.first_member()
-        if not self.partitions:
-            return {0} if member["role"] == "leader" else set()
-
-        places = self.call("partitions")["partitions"]
-        return {place["number"] for place in places if place["leader"] == member["id"]}
-
-    def partition_of(self, request: bytes) -> int:
-        name = request.split(b"\r\n")[4]
-        return slot_of(name.decode()) * self.partitions // SLOTS
-
-    def revision(self) -> int:
-        """Returns the number of commits in all groups."""
-        if not self.partitions:
-            return int(self.call("stats")["revision"])
-
-        # The revisions of partitions come from the nodes' periodic reports.
-        time.sleep(REPORT_SECONDS)
-        return sum(place["revision"] for place in self.call("partitions")["partitions"])
-
-    def measure(self, case: Case) -> Path:
-        """Runs a case, and returns the profile of all threads of the first node."""
-        led = self.led_partitions()
-        if not led:
-            raise Failure("expected the measured node to be a leader, found a follower")
-        requests = (request for request in iter(case.request, None) if self.partition_of(request) in led)
-
-        def send() -> None:
-            for _ in range(case.requests // case.depth):
-                self.resp.send_encoded(b"".join(itertools.islice(requests, case.depth)))
-                self.resp.skip(case.depth)
-
-        try:
-            [path] = profile(self.measured, send, self.revision, case.commits_min * case.requests)
-        except Failure as error:
-            raise Failure(f"{error}\n{self.measured.log_tail()}") from error
-
-        if self.led_partitions() != led:
-            raise Failure("a leader changed during the measurement; run it again on a quieter machine")
-        return path
 
 
 def totals(profile: Path) -> dict[str, int]:
@@ -437,16 +303,16 @@ def totals(profile: Path) -> dict[str, int]:
     return dict(zip(lines["events"].split(), counts, strict=False))
 
 
-def report(subject: Session | ClusterSession, case: Case, profiles: Path | None) -> None:
+def report(session: Session, case: Case, profiles: Path | None) -> None:
     """Measures a case, and prints its row of the table."""
     try:
-        path = subject.measure(case)
+        path = session.measure(case)
     except Failure as error:
         raise Failure(f"{case.title}: {error}") from error
 
     events = totals(path)
-    misses = events["ILmr"] + events["DLmr"] + events["DLmw"] if "ILmr" in events else None
-    cells = ["" if count is None else f"{count / case.requests:,.0f}" for count in (events["Ir"], events["Ge"], misses)]
+    misses = events["ILmr"] + events["DLmr"] + events["DLmw"]
+    cells = [f"{count / case.requests:,.0f}" for count in (events["Ir"], events["Ge"], misses)]
     driver.print_row(case.title, *cells)
     if profiles:
         profiles.mkdir(parents=True, exist_ok=True)
@@ -455,19 +321,17 @@ def report(subject: Session | ClusterSession, case: Case, profiles: Path | None)
 
 def main() -> None:
     parser = driver.new_parser(__doc__, parts=[case.name for case in CASES])
-    parser.add_argument("--tokens", action="store_true", help="Send a token with every request, and skip the clusters")
+    parser.add_argument("--tokens", action="store_true", help="Send a token with every request")
     parser.add_argument("--profiles", type=Path, help="Copy each case's profile to this directory, for callgrind_annotate")
     options = parser.parse_args()
     cases = [case for case in CASES if case.name in options.only]
-    if options.tokens:
-        cases = [case for case in cases if case.partitions is None]
 
     driver.print_header("Request", "Instructions", "Locked instructions", "L2 misses")
-    for (fsync, partitions), group in itertools.groupby(cases, lambda case: (case.fsync, case.partitions)):
+    for fsync, group in itertools.groupby(cases, lambda case: case.fsync):
         with temporary_lab(options.bin_dir) as lab:
-            subject = Session(lab, fsync, options.tokens) if partitions is None else ClusterSession(lab, partitions)
+            session = Session(lab, fsync, options.tokens)
             for case in group:
-                report(subject, case, options.profiles)
+                report(session, case, options.profiles)
 
 
 if __name__ == "__main__":

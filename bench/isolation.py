@@ -10,7 +10,7 @@ period without the job. "CPU" is the CPU time of all nodes, including that for t
   cpu      commits of 100,000 keys, without probes
   memory   the large cases of tests/memory; 'memory/*' selects all of its cases
 
-The exit status is 1 if a job or a probe fails. A missed target is only marked in the table.
+The exit status is 1 if a job or a probe fails.
 """
 
 import argparse
@@ -29,7 +29,6 @@ from stalls.settings import SETTINGS
 from stalls.store import Store
 
 from harness.checks import Failure, expect
-from harness.cluster import Mode
 from harness.commands import TARGET_DIR
 from harness.process import Lab, temporary_lab
 
@@ -59,23 +58,21 @@ class Comparison:
             self._stores.append(Store(lab, self._setting, valkey.path))
 
         print(f"## {setting_name}\n\n{self._setting.description}. Times are medians, in ms.")
-        print(f"Rounds: {self._rounds}", *programs, *driver.processor(), f"{len(driver.CORES)} cores.\n", sep="; ")
+        driver.print_setup(programs, self._rounds)
 
     def print_tables(self, jobs: list[Job]) -> None:
-        has_targets = self._setting.mode is Mode.STANDALONE
-
         if cpu_jobs := [job for job in jobs if job in CPU_JOBS]:
             driver.print_header("Job", *report.CPU_TITLES)
             for job in cpu_jobs:
                 label, kvd, valkey = self._run_rounds(job, measure_cpu)
-                driver.print_row(label, *report.cpu_cells(kvd, valkey, has_targets))
+                driver.print_row(label, *report.cpu_cells(kvd, valkey))
             print()
 
         if probed_jobs := [job for job in jobs if job not in CPU_JOBS]:
             driver.print_header("Job", *report.DELAY_TITLES)
             for job in probed_jobs:
                 label, kvd, valkey = self._run_rounds(job, partial(measure_delays, probe=self._probe))
-                driver.print_row(label, *report.delay_cells(kvd, valkey, has_targets))
+                driver.print_row(label, *report.delay_cells(kvd, valkey))
             print()
 
     def _run_rounds(self, job: Job, measure: Callable[[Job, Store], Sample]) -> tuple[str, list[Sample], list[Sample]]:

@@ -1,7 +1,7 @@
 """Measures the server's CPU time for listings by prefix, and the memory and write cost of the ordered index.
 
 The keys are `key:` and a 12-digit number, so a prefix without the last two digits matches 100 keys. KEYS and SCAN are compared
-with the newest Valkey and Redis. The servers run as in `make bench-redis`. Each time is the median of alternating rounds.
+with the newest Valkey and Redis. Each time is the median of alternating rounds.
 """
 
 import contextlib
@@ -16,12 +16,13 @@ from typing import Any
 
 import driver
 from driver import CORES, Program, expect_equal
-from workloads.store import POLL_INTERVAL_S, Store
+from workloads.store import POLL_INTERVAL_S, Store, alternate_alone
 
 from harness.checks import wait_until
 from harness.process import Lab, temporary_lab
 
 PAGE = 100
+INSERTS = 200_000
 
 
 class Lister:
@@ -31,6 +32,7 @@ class Lister:
         self.store = store
         self.keys = keys
         self.random = random.Random(1)
+        self.insert_rounds = itertools.count()
         self.resp = store.lab.cleanup.enter_context(store.connect())
         self.http = store.lab.cleanup.enter_context(contextlib.closing(http.client.HTTPConnection(store.http_address)))
 
@@ -82,6 +84,12 @@ class Lister:
             count += 1
         return (self.store.cpu_seconds() - before) * 1e3 / count
 
+    def insert_cpu_us(self) -> float:
+        # The number of the round makes each round's keys new.
+        command = ["SET", f"key:__rand_int__/{next(self.insert_rounds)}/__rand_int__", "v"]
+        with self.store.committing(INSERTS):
+            return self.store.cpu_us(INSERTS, lambda: self.store.benchmark(INSERTS, 16, *command, keys=self.keys))
+
 
 # The title of each request, and whether the peers support it.
 REQUESTS: list[tuple[str, Callable[[Lister], None], bool]] = [
@@ -102,43 +110,31 @@ def build_index(lister: Lister) -> None:
     print(f"\n{lister.keys:,} keys: the index was ready after {seconds:.1f} s and takes {per_key:.1f} B per key\n")
 
 
-def compare_request(listers: list[Lister], request: Callable[[Lister], None], stores: list[Store], rounds: int) -> list[str]:
-    def measure(lister: Lister) -> float:
-        with lister.store.alone(stores):
-            return lister.cpu_ms(request)
-
-    return [driver.median_cell(times, "ms") for times in driver.alternate(rounds, listers, measure).values()]
-
-
-def compare_inserts(compared: list[Store], keys: int, stores: list[Store], rounds: int) -> list[str]:
-    # The number of the round makes each round's keys new.
-    round_numbers = {store: itertools.count() for store in compared}
-
-    def measure(store: Store) -> float:
-        command = ["SET", f"key:__rand_int__/{next(round_numbers[store])}/__rand_int__", "v"]
-        with store.alone(stores), store.committing(200_000):
-            return store.cpu_us(200_000, lambda: store.benchmark(200_000, 16, *command, keys=keys))
-
-    return [driver.median_cell(times, "us") for times in driver.alternate(rounds, compared, measure).values()]
-
-
 def compare(lab: Lab, kvd: Program, peers: list[Program], keys: int, rounds: int) -> None:
     kvd_stores = [Store(lab, kvd, {"index.ordered": policy}) for policy in ("auto", "never")]
-    stores = kvd_stores + [Store(lab, peer) for peer in peers]
+    peer_stores = [Store(lab, peer) for peer in peers]
+    stores = kvd_stores + peer_stores
     for store in stores:
         for first in range(0, keys, 1_000_000):
             store.fill(range(first, min(keys, first + 1_000_000)))
 
-    listers = [Lister(store, keys) for store in stores]
-    indexed = listers[0]
+    listers = {store: Lister(store, keys) for store in stores}
+    indexed = listers[kvd_stores[0]]
     with indexed.store.alone(stores):
         build_index(indexed)
 
     driver.print_header("CPU time", "kvd", "kvd without the index", *peers)
     for title, request, has_peers in REQUESTS:
-        capable = [lister for lister in listers if has_peers or not lister.store.peer]
-        driver.print_row(title, *compare_request(capable, request, stores, rounds))
-    driver.print_row("SET of a new key at a random position, 16 pipelined", *compare_inserts(kvd_stores, keys, stores, rounds))
+
+        def measure(store: Store, request: Callable[[Lister], None] = request) -> float:
+            return listers[store].cpu_ms(request)
+
+        capable, bystanders = (stores, []) if has_peers else (kvd_stores, peer_stores)
+        sides = alternate_alone(rounds, capable, measure, bystanders)
+        driver.print_row(title, *(driver.median_cell(times, "ms") for times in sides))
+
+    sides = alternate_alone(rounds, kvd_stores, lambda store: listers[store].insert_cpu_us(), peer_stores)
+    driver.print_row("SET of a new key at a random position, 16 pipelined", *(driver.median_cell(times, "us") for times in sides))
 
     time.sleep(0.5)
     expect_equal("whether the index has kept up", indexed.is_indexed(), True)

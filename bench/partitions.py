@@ -155,19 +155,17 @@ class Case:
     command: str
     depth: int = 1
     at_leader: bool = True
-    # The target is this multiple of the other system's result.
-    target: tuple[float, str] = (1.3, GROUP)
-    # The target for one group is this multiple of Valkey Cluster's result.
-    group_target: float | None = None
+    # The system with which the partitioned store is compared.
+    reference: str = GROUP
 
 
 CASES = {
     "get": Case("GET at the leader", "GET"),
-    "get-any": Case("GET at any node", "GET", at_leader=False, target=(2, GROUP)),
-    "get-16": Case("GET, 16 pipelined, at the leader", "GET", 16, target=(1.3, VALKEY)),
-    "set": Case("SET at the leader", "SET", target=(4, GROUP), group_target=1.1),
-    "set-16": Case("SET, 16 pipelined, at the leader", "SET", 16, target=(3, GROUP)),
-    "mset": Case("MSET of ten keys, latency", "MSET", at_leader=False, target=(4, GROUP)),
+    "get-any": Case("GET at any node", "GET", at_leader=False),
+    "get-16": Case("GET, 16 pipelined, at the leader", "GET", 16, reference=VALKEY),
+    "set": Case("SET at the leader", "SET"),
+    "set-16": Case("SET, 16 pipelined, at the leader", "SET", 16),
+    "mset": Case("MSET of ten keys, latency", "MSET", at_leader=False),
 }
 
 
@@ -233,8 +231,8 @@ def overload(system: System, seconds: int) -> dict[str, Any]:
     return {"sets_per_second": rates, "elections": leaderships() - before}
 
 
-def print_row(title: str, cells: dict[str, str], target: str) -> None:
-    driver.print_row(title, *(cells.get(name, "") for name in (VALKEY, GROUP, PARTITIONED)), target)
+def print_row(title: str, cells: dict[str, str], ratio: str = "") -> None:
+    driver.print_row(title, *(cells.get(name, "") for name in (VALKEY, GROUP, PARTITIONED)), ratio)
 
 
 def alternate(systems: list[System], case: Case, options: argparse.Namespace) -> dict[str, list[float]]:
@@ -255,7 +253,7 @@ def compare_counts(lab: Lab, options: argparse.Namespace) -> dict[str, list[floa
 
     driver.print_header("Store", "SET at the leader", "Relative to one group")
     for name, runs in results.items():
-        driver.print_row(name, f"{statistics.median(runs):.0f} µs", driver.ratio(runs, results[GROUP]))
+        driver.print_row(name, driver.median_cell(runs, "µs"), driver.ratio(runs, results[GROUP]))
     print(flush=True)
     return results
 
@@ -264,14 +262,10 @@ def compare(systems: list[System], case: Case, options: argparse.Namespace) -> d
     """Prints one row of the table, and returns each system's results by round."""
     results = alternate(systems, case, options)
 
-    limit, other = case.target
-    verdict = f"{driver.ratio(results[PARTITIONED], results[other])} x {other.removeprefix('kvd, ')} (target {limit})"
-    if case.group_target:
-        ratio = driver.ratio(results[GROUP], results[VALKEY])
-        verdict += f"; one group: {ratio} x {VALKEY} (target {case.group_target})"
-
+    ratio = driver.ratio(results[PARTITIONED], results[case.reference])
     unit = "ms" if case.command == "MSET" else "µs"
-    print_row(case.title, {name: driver.median_cell(runs, unit) for name, runs in results.items()}, verdict)
+    cells = {name: driver.median_cell(runs, unit) for name, runs in results.items()}
+    print_row(case.title, cells, f"{ratio} x {case.reference.removeprefix('kvd, ')}")
     return results
 
 
@@ -281,14 +275,14 @@ def compare_systems(lab: Lab, build: Program, options: argparse.Namespace) -> di
     partitioned = KvdSystem(lab, PARTITIONS)
     systems = [valkey, group, partitioned]
     rows: dict[str, Any] = {}
-    driver.print_header("Work", VALKEY, GROUP, PARTITIONED, "Ratio or target")
+    driver.print_header("Work", VALKEY, GROUP, PARTITIONED, "Ratio")
 
     if "idle" in options.only:
         rows["idle_percent"] = idle_percents(systems)
         rows["footprint"] = {system.name: footprint(system) for system in (group, partitioned)}
-        print_row("Idle node: share of a core", {name: f"{share:.2f}%" for name, share in rows["idle_percent"].items()}, "1%")
+        print_row("Idle node: share of a core", {name: f"{share:.2f}%" for name, share in rows["idle_percent"].items()})
         cells = {name: f"{used['threads']}, {used['disk_mb']:.0f} MB" for name, used in rows["footprint"].items()}
-        print_row("Idle node: threads, disk", cells, "16, 70 MB")
+        print_row("Idle node: threads, disk", cells)
 
     for primary, tags in find_tags(valkey).items():
         fill(primary, tagged_keys(tags))
@@ -307,7 +301,7 @@ def compare_systems(lab: Lab, build: Program, options: argparse.Namespace) -> di
         with alone(partitioned, systems):
             fill(partitioned.leaders[0], by_partition.values(), "EX", 3_600)
             rows["expiry_percent"] = idle_percents([partitioned])
-        print_row("Idle node with expiring keys", {PARTITIONED: f"{rows['expiry_percent'][PARTITIONED]:.1f}%"}, "2%")
+        print_row("Idle node with expiring keys", {PARTITIONED: f"{rows['expiry_percent'][PARTITIONED]:.1f}%"})
 
     if "overload" in options.only:
         with alone(partitioned, systems):
@@ -322,6 +316,7 @@ def main() -> None:
     parser = driver.new_parser(__doc__, rounds=5, parts=parts, has_peers=True, has_output=True)
     parser.add_argument("--seconds", type=driver.positive_integer, default=2, help="Set the duration of one measurement")
     options = parser.parse_args()
+    kvd = driver.find_kvd(options.bin_dir)
     valkey = driver.find_peer("Valkey", options.peers)
     driver.raise_file_limit()
 
@@ -333,7 +328,8 @@ def main() -> None:
         with temporary_lab(options.bin_dir) as lab:
             rows |= compare_systems(lab, valkey, options)
 
-    driver.write_json(options.output, {"valkey": valkey.version, "rows": rows})
+    driver.save_part(options.output, "costs", driver.new_part([kvd, valkey], options.rounds, rows))
+    driver.print_setup([kvd, valkey], options.rounds)
 
 
 if __name__ == "__main__":

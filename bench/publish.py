@@ -1,18 +1,15 @@
-"""Rewrites the tables of docs/benchmarks.md, and docs/bench/commands.md, from the raw data in docs/bench. It measures nothing."""
+"""Rewrites the generated tables of the manual, and the pages in bench/results, from the raw data. It measures nothing."""
 
-import json
 import re
-from typing import Any
 
+import aims_report
 import driver
-import peers
 import unpipelined
 from workloads import report
+from workloads.mixes import MIX_NAMES
 
-from harness.checks import expect
+from harness.checks import Failure
 from harness.commands import ROOT
-
-DOCS = ROOT / "docs"
 
 COMMANDS_HEAD = """\
 # All commands and application mixes
@@ -21,54 +18,75 @@ COMMANDS_HEAD = """\
 [Benchmarks](../../docs/benchmarks.md#all-commands-and-application-mixes) describes the method.
 """
 
+UNPIPELINED_HEAD = """\
+# Unpipelined requests
 
-def replace_table(page: str, table: str) -> str:
-    """Replaces the table whose first column has the same title as that of `table`."""
-    title = table.split("|")[1].strip()
-    old_tables = re.findall(rf"^\| {re.escape(title)} \|.*\n(?:\|.*\n)+", page, re.MULTILINE)
-    expect(len(old_tables) == 1, f"expected one table that begins with the column `{title}`, found {len(old_tables)}")
-    return page.replace(old_tables[0], table)
-
-
-def programs(results: dict[str, Any]) -> list[str]:
-    return [f"{name} {version}" for name, version in results["versions"].items()]
+`make bench-unpipelined` measures these results, and `make bench-chart` generates this page.
+[Benchmarks](../../docs/benchmarks.md#unpipelined-requests) describes the method.
+"""
 
 
-def peers_table(results: dict[str, Any]) -> str:
+def replace_table(page: str, heading: str, table: str, part: driver.Part) -> None:
+    """Replaces the first table in a section of a page of the manual, and the line about its setup."""
+    path = ROOT / "docs" / page
+    text = path.read_text()
+
+    prose = r"(?:(?![#|]).*\n)*"
+    old = re.search(rf"^#+ {re.escape(heading)}\n{prose}((?:\|.*\n)+\nSetup: .*\n)", text, re.MULTILINE)
+    if not old:
+        raise Failure(f"expected a table and its `Setup:` line below the heading `{heading}` in {path}, found none")
+
+    path.write_text(f"{text[: old.start(1)]}{table}\n{driver.setup_line(part)}{text[old.end(1) :]}")
+
+
+def unpipelined_table(part: driver.Part) -> str:
     lines = []
-    for _, _, unit, titles in peers.CASES:
-        for title in titles:
-            sides = results["rows"][title].values()
-            medians = [driver.median_cell(rounds, unit) for rounds in sides]
-            lines.append([title, *medians, driver.ratio(*sides).with_range()])
-    return driver.table(["Work", *programs(results), "kvd / better peer"], lines)
+    for case in unpipelined.CASES:
+        # The mixes have their own table.
+        if case.references != unpipelined.BASELINE and case.part not in MIX_NAMES:
+            cpu = driver.median_cell(unpipelined.values(part, case)["kvd"], "us")
+            lines.append([case.title, cpu, unpipelined.peer_ratio(part, case).with_range()])
+    return driver.table(["Load", "kvd", "kvd / better peer"], lines)
 
 
-def setup_line(results: dict[str, Any]) -> str:
-    return f"Setup: {'; '.join([*programs(results), *results['processor']])}.\n"
+def examples_table(part: driver.Part) -> str:
+    rows = report.from_json(part)
+    lines = []
+    for label, title in report.EXAMPLES.items():
+        cpu = driver.median_cell(rows[title].values("kvd", "cpu_us"), "us")
+        lines.append([label, cpu, rows[title].ratio("cpu_us").with_range()])
+    return driver.table(["Command", "kvd", "kvd / better peer"], lines)
 
 
-def commands_page(results: dict[str, Any]) -> str:
-    cases = report.case_tables(report.from_json(results["commands"]), list(results["versions"]))
+def mixes_table(part: driver.Part) -> str:
+    rows = report.from_json(part)
+    builds = report.builds(part)
+    lines = [[f"`{name}`", *(rows[name].ratio("cpu_us", build).with_range() for build in builds)] for name in MIX_NAMES]
+    return driver.table(["Mix", *(f"`{report.BUILDS[build]}`" for build in builds)], lines)
 
-    # The mixes have their own setup if they have been measured again without the commands.
-    mixes_setup = results.get("mixes_setup", results)
-    mixes = report.mixes_table(report.from_json(results["mixes"]), list(mixes_setup["versions"]))
-    return "\n".join([COMMANDS_HEAD, setup_line(results), *cases, "## Application mixes\n", setup_line(mixes_setup), mixes])
+
+def publish_commands(commands: driver.Part, mixes: driver.Part) -> None:
+    summary = report.summary_table(report.from_json(commands))
+    replace_table("benchmarks.md", "Comparison with Valkey and Redis", examples_table(commands), commands)
+    replace_table("benchmarks.md", "All commands and application mixes", summary, commands)
+    replace_table("benchmarks.md", "Application mixes", mixes_table(mixes), mixes)
+
+    blocks = [COMMANDS_HEAD, report.commands_report(commands), "## Application mixes\n", report.mixes_report(mixes)]
+    (driver.RESULTS_DIR / "commands.md").write_text("\n".join(blocks))
+
+
+def publish_unpipelined(part: driver.Part) -> None:
+    replace_table("benchmarks.md", "Unpipelined requests", unpipelined_table(part), part)
+    (driver.RESULTS_DIR / "unpipelined.md").write_text(f"{UNPIPELINED_HEAD}\n{unpipelined.table(part)}")
 
 
 def main() -> None:
-    redis = json.loads((DOCS / "bench/redis.json").read_text())
-    commands = json.loads((DOCS / "bench/commands.json").read_text())
+    commands = driver.published("commands")
+    publish_commands(commands["commands"], commands["mixes"])
+    publish_unpipelined(driver.published("unpipelined")["unpipelined"])
 
-    page = (DOCS / "benchmarks.md").read_text()
-    page = replace_table(page, peers_table(redis))
-    page = replace_table(page, report.summary_table(report.from_json(commands["commands"])))
-    if (raw_data := DOCS / "bench/unpipelined.json").exists():
-        page = replace_table(page, unpipelined.table(json.loads(raw_data.read_text())))
-
-    (DOCS / "benchmarks.md").write_text(page)
-    (DOCS / "bench/commands.md").write_text(commands_page(commands))
+    for name, part in driver.published("aims").items():
+        replace_table("bench/tables.md", aims_report.HEADINGS[name], aims_report.table(part), part)
 
 
 if __name__ == "__main__":

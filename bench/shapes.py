@@ -1,6 +1,6 @@
 """Compares the memory of small collections with the newest Valkey.
 
-Each shape gets new servers, as in `make bench-redis`. They are filled with keys of 16 bytes, and then with as many again. The
+Each shape gets new servers. They are filled with keys of 16 bytes, and then with as many again. The
 result is the growth of the resident memory for each further key, so it includes the index and excludes the fixed buffers.
 """
 

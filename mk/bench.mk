@@ -1,8 +1,8 @@
 # Benchmarks and size budgets. A benchmark's rule has its description after `#:`, which only `make bench-list` shows.
 
-.PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-shapes bench-scaling bench-listing bench-aims \
-	bench-instructions bench-tls bench-eviction bench-backups bench-mirror bench-redis-mirror bench-failover bench-cluster \
-	bench-partitions bench-isolation bench-unpipelined bench-chart kvd-bench
+.PHONY: bench budgets bench-list bench-commands bench-collections bench-shapes bench-scaling bench-listing bench-aims \
+	bench-instructions bench-eviction bench-backups bench-mirror bench-failover bench-cluster bench-partitions bench-isolation \
+	bench-unpipelined bench-chart kvd-bench
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -21,6 +21,7 @@ bench-list:
 	@echo '  BIN_DIR=DIR      Measure the kvd and kvcli in DIR, instead of building them'
 	@echo '  KVD_BENCH=FILE   Use this load generator, instead of building it'
 	@echo '  BASELINE=DIR     Compare with the earlier kvd in DIR'
+	@echo '  RELEASE=DIR      Also run the application mixes on the profile-guided kvd in DIR'
 	@echo '  PEERS=DIR        Add the builds in DIR/*/bin; the newest Valkey and Redis are used'
 	@echo '  ONLY=A,B         Select parts'
 	@echo '  ROUNDS=N         Set the number of rounds'
@@ -39,27 +40,19 @@ kvd-bench:
 
 # $(call benchmark,SCRIPT) is the command that runs bench/SCRIPT.py.
 benchmark = $(PYTHON) bench/$1.py --bin-dir $(RELEASE_BIN) $(ARGS)
-# $(call bench_output,FILE) replaces the published raw data, but only in a complete run with the usual options.
-bench_output = $(if $(ONLY)$(ROUNDS)$(ARGS),,--output bench/results/$1)
-
-bench-redis: $(RELEASE_BUILD) #: Measure the README's comparison with Valkey and Redis; takes 10 minutes
-	$(call benchmark,peers) $(bench_peers) $(bench_rounds) $(bench_only) $(call bench_output,redis.json)
-
-bench-quick: $(RELEASE_BUILD) #: Compare only pipelined GET and SET with Valkey and Redis; takes a minute
-	$(call benchmark,peers) $(bench_peers) --rounds=$(or $(ROUNDS),3) --only get-16 set-16
-
-# ONLY=mixes replaces the published results of the mixes, and keeps those of the commands.
-bench_commands_output = $(if $(filter-out mixes,$(ONLY))$(ROUNDS)$(ARGS),,--output bench/results/commands.json)
+# $(call bench_output,FILE,PARTS) updates the published raw data, but only in a run with the usual options. ONLY may select among PARTS.
+bench_output = $(if $(filter-out $2,$(bench_parts))$(ROUNDS)$(ARGS),,--output bench/results/$1)
 
 bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 6 minutes for each of ROUNDS=3
-	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) $(bench_commands_output)
+	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
+		$(addprefix --release=,$(RELEASE)) $(call bench_output,commands.json,commands mixes)
 
 # The published table needs a baseline.
 bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp and BASELINE; takes 2 minutes for each of ROUNDS=5
 	$(call benchmark,unpipelined) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
 		$(if $(BASELINE),--baseline=$(BASELINE) $(call bench_output,unpipelined.json))
 
-bench-collections: $(RELEASE_BUILD) #: Compare collections and large strings with Valkey and Redis; takes 15 minutes
+bench-collections: $(RELEASE_BUILD) #: Compare the CPU time and memory of collections with up to 5 million members with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
 
 bench-shapes: $(RELEASE_BUILD) #: Compare the memory of small collections with Valkey (ONLY=typical,sizes); takes 10 minutes
@@ -71,8 +64,8 @@ bench-scaling: has-memcached kvd-bench $(RELEASE_BUILD) #: Compare 1, 2, 4 .. N 
 bench-listing: $(RELEASE_BUILD) #: Measure listings among 1 and 10 million keys; takes 5 minutes and 8 GiB
 	$(call benchmark,listing) $(bench_peers) $(bench_rounds)
 
-bench-aims: kvd-bench $(RELEASE_BUILD) #: Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 13 minutes
-	$(call benchmark,aims) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only)
+bench-aims: kvd-bench $(RELEASE_BUILD) #: Compare REST requests, durable writes, memory, snapshots and the engine with their alternatives; takes 15 minutes
+	$(call benchmark,aims) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) $(call bench_output,aims.json,%)
 
 bench-instructions: has-valgrind $(RELEASE_BUILD) #: Count the instructions per request, or with a token (ARGS=--tokens); takes several minutes
 	$(call benchmark,instructions) $(bench_only)
@@ -81,20 +74,14 @@ bench-instructions: has-valgrind $(RELEASE_BUILD) #: Count the instructions per 
 bench-isolation: $(RELEASE_BUILD) #: Compare the longest GET beside heavy jobs (or ONLY=memory) with Valkey, in all settings or in MODE=standalone,cluster; takes 5 minutes for each of ROUNDS=3
 	set -f; $(call benchmark,isolation) $(bench_peers) $(bench_rounds) $(bench_only) $(if $(MODE),--mode $(subst $(bench_comma), ,$(MODE)))
 
-bench-tls: $(RELEASE_BUILD) #: Compare TLS with plain HTTP; takes under a minute
-	$(call benchmark,tls) $(bench_rounds)
-
 bench-eviction: has-valkey-server has-redis-8.8 #: Compare hit ratios with exact LRU, the optimum, Valkey and Redis; takes 20 minutes
 	$(CARGO) run --release --locked -p kvd-bench -- eviction --peers=$(TARGET_DIR)/peers $(bench_peers) $(ARGS)
 
 bench-backups: $(RELEASE_BUILD) #: Measure backups and restores of up to 1 GB and 10 million keys; takes 9 minutes
 	$(call benchmark,backups) $(bench_rounds)
 
-bench-mirror: $(RELEASE_BUILD) #: Measure a mirror's copy and the pause at its cut-over; takes 6 minutes
-	$(call benchmark,mirror) $(bench_rounds)
-
-bench-redis-mirror: $(RELEASE_BUILD) #: Compare a mirror of Valkey with kvcli import, and measure its memory, lag and pause; takes 4 minutes and 4 GiB
-	$(call benchmark,redis_mirror) $(bench_peers) $(bench_rounds)
+bench-mirror: $(RELEASE_BUILD) #: Measure a mirror's copy from kvd and from Valkey, and the pause at its cut-over; takes 8 minutes and 4 GiB
+	$(call benchmark,mirror) $(bench_peers) $(bench_rounds)
 
 bench-failover: has-unshare has-ip has-nft $(RELEASE_BUILD) #: Compare lost writes and downtime in a failover with Valkey and Sentinel; takes 90 s for each of ROUNDS=3
 	$(call benchmark,failover) $(bench_rounds)
@@ -120,6 +107,6 @@ bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_B
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes
 
-bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-redis, bench-commands and bench-unpipelined; measures nothing
+bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-commands and bench-unpipelined; measures nothing
 	$(PYTHON) bench/chart.py
 	$(PYTHON) bench/publish.py

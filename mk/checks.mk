@@ -15,7 +15,7 @@ check-dependencies: ## Check the licences, sources and security advisories of al
 	fi
 
 # These scripts are older than the checks. Add no file to this list.
-UNCHECKED := .ci/run bench/tls.py \
+UNCHECKED := .ci/run \
 	$(addprefix tests/clients/libraries/,cluster_redis_py.py run.py scenarios.py suites.py isolated.sh) \
 	$(addprefix tests/clients/libraries/,clients.mjs cluster.mjs express.mjs flexible.mjs node_redis.mjs) \
 	$(addprefix dist/,again.sh build.sh deb.sh image.sh try-archive.sh try-deb.sh try-image.sh try-sources.sh try-upgrade.sh)

@@ -40,6 +40,7 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs docs/*.md docs/*.png docs/*.svg
 	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs/internals docs/internals/*.md
 	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs/bench docs/bench/*.md
+	install -D -m 644 -t $(PACKED)/share/doc/kvd/bench/results bench/results/*.md
 	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs/reference docs/reference/*.md
 	install -D -m 644 -t $(PACKED)/share/kvd/monitoring dist/monitoring/alerts.yml dist/monitoring/dashboard.json
 	$(CARGO) --locked xtask parts --target $(TRIPLE) $(PACKED)/share/doc/kvd

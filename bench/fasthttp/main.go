@@ -1,4 +1,4 @@
-// Command fasthttp is a baseline for `make bench-aims`. It implements kvd's GET /v1/keys/{key} on fasthttp, the
+// Command fasthttp is a baseline for the REST benchmarks. It implements kvd's GET /v1/keys/{key} on fasthttp, the
 // HTTP library that Fiber uses. It serves the same headers and values as kvd from a map with 256 locked shards, and
 // has no deletes, batches or conditions. Fiber adds routing and middleware, so these results are an upper bound for
 // Fiber's performance.

@@ -37,7 +37,7 @@ def new_subject(
     build: Program, options: argparse.Namespace, cores: Sequence[int] = CORES[:1], *, is_secure: bool = False
 ) -> Iterator[Subject]:
     """Yields a server for a client program, with snapshots and log rewrites on. kvd has a worker for each core."""
-    bin_dir = build.path.parent if build.name == "kvd" else options.bin_dir
+    bin_dir = build.path.parent if build.is_kvd else options.bin_dir
     with temporary_lab(bin_dir, options.work) as lab:
         yield Subject(lab, build, takes_snapshots=True, cores=cores, connections=0, is_secure=is_secure)
 

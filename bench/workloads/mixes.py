@@ -109,3 +109,6 @@ MIXES: dict[str, Callable[[random.Random, float, int], Mix]] = {
     "limiter": limiter,
     "leaderboard": leaderboard,
 }
+
+# BullMQ generates its own load.
+MIX_NAMES = [*MIXES, "bullmq"]

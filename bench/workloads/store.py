@@ -7,20 +7,23 @@ import secrets
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from driver import CORES, Program, expect_equal
+from driver import CORES, Program, alternate, expect_equal
 
 from harness import usage
 from harness.checks import expect, wait_until
 from harness.commands import output
 from harness.process import Lab
 from harness.programs import program
-from harness.resp import Argument, encode
+from harness.resp import Argument
 from harness.server import Server, Settings
 
 CONNECTIONS = 50
 # valkey-benchmark replaces __rand_int__ with a 12-digit number, so keys have 16 bytes.
 KEY = "key:__rand_int__"
 VALUE = "v" * 64
+# `kvd-bench load` reads the same keys, and expects each value to begin with the number of its key.
+NUMBERED_KEY = "key:%012d"
+NUMBERED_VALUE = "%010d" + "v" * 54
 
 # These intervals are short, because they limit the precision of restart times and of other elapsed times.
 START_INTERVAL_S = 0.002
@@ -52,9 +55,10 @@ class Store(Server):
     ) -> None:
         self.program = build
         self.seeds = itertools.count(1)
-        is_kvd = build.name == "kvd"
+        is_kvd = build.is_kvd
         token = secrets.token_hex() if is_secure else ""
-        super().__init__(lab, f"{build.name}-{next(SERIAL)}", peer=None if is_kvd else build.path, token=token, cpus=cores)
+        name = f"{build.name.replace(' ', '-')}-{next(SERIAL)}"
+        super().__init__(lab, name, peer=None if is_kvd else build.path, token=token, cpus=cores)
 
         if not is_kvd:
             self.configure({"appendonly": "yes", "appendfsync": "everysec"})
@@ -88,9 +92,8 @@ class Store(Server):
         return {name: int(value) for name, value in fields}
 
     def fill(self, keys: range) -> None:
-        """Sets 16-byte keys to 64-byte values. The names are those that valkey-benchmark generates."""
-        template = encode("SET", KEY, VALUE).replace(b"__rand_int__", b"%012d")
-        pipe(self, [b"".join(template % key for key in keys)])
+        """Adds 16-byte keys with 64-byte values, and waits for any snapshot or log rewrite that the writes start."""
+        pipe(self, [encode_sets(keys)])
         expect_equal("keys", self.call("DBSIZE"), keys.stop)
         self.wait_for_background_work()
 
@@ -129,6 +132,23 @@ class Store(Server):
         # The default seed is the time XOR the process ID, which can repeat. The writes of such a run would change nothing.
         seed = next(self.seeds)
         valkey_benchmark(self, "-q", "--seed", seed, "-c", connections, "-n", requests, "-P", depth, "-r", keys, *words)
+
+
+def alternate_alone(
+    rounds: int, stores: Sequence[Store], measure: Callable[[Store], float], bystanders: Sequence[Store] = ()
+) -> list[list[float]]:
+    """Returns each store's results by round. During a measurement, the other stores and the bystanders are suspended."""
+
+    def measure_alone(store: Store) -> float:
+        with store.alone([*stores, *bystanders]):
+            return measure(store)
+
+    return list(alternate(rounds, stores, measure_alone).values())
+
+
+def encode_sets(keys: range) -> bytes:
+    template = f"*3\r\n$3\r\nSET\r\n$16\r\n{NUMBERED_KEY}\r\n$64\r\n{NUMBERED_VALUE}\r\n"
+    return "".join(template % (key, key) for key in keys).encode()
 
 
 def check_commits(commits: int, commits_min: int) -> None:
