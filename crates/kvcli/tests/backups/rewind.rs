@@ -9,7 +9,7 @@ use kvd_testkit::{Nodes, RespConnection, Server};
 
 use super::{Operator, add_every_type};
 
-const KEEP: [&str; 2] = ["--set", "storage.keep_for=1h"];
+pub(super) const KEEP: [&str; 2] = ["--set", "storage.keep_for=1h"];
 
 /// Returns whether `kvd rewind` succeeded, and its standard output followed by its standard error.
 fn rewind(operator: &Operator, server: &Server, line: &str) -> (bool, String) {
@@ -21,7 +21,7 @@ fn rewind(operator: &Operator, server: &Server, line: &str) -> (bool, String) {
 
 /// Repeats `kvd rewind` until its output contains `text`, because the files lag behind the responses.
 #[track_caller]
-fn rewind_until(operator: &Operator, server: &Server, line: &str, text: &str) -> String {
+pub(super) fn rewind_until(operator: &Operator, server: &Server, line: &str, text: &str) -> String {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let (is_ok, output) = rewind(operator, server, line);
@@ -33,7 +33,7 @@ fn rewind_until(operator: &Operator, server: &Server, line: &str, text: &str) ->
     }
 }
 
-fn run(server: &Server, commands: &[&str]) {
+pub(super) fn run(server: &Server, commands: &[&str]) {
     let mut connection = RespConnection::open(server.resp_address());
     for command in commands {
         let reply = connection.run_line(command);
@@ -42,7 +42,7 @@ fn run(server: &Server, commands: &[&str]) {
 }
 
 /// Returns a time after all earlier writes and before all later ones.
-fn mark() -> String {
+pub(super) fn mark() -> String {
     sleep(Duration::from_millis(500));
     let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     sleep(Duration::from_millis(500));
@@ -115,85 +115,6 @@ fn routine_deletions_do_not_hide_a_large_deletion() {
     let listed = rewind_until(&operator, &server, "--list", "to undo");
     let expected = r#"12 keys with prefix "user/" in database 0; to undo, use --to-revision 3"#;
     assert!(listed.contains(expected), "{listed}");
-}
-
-/// Deletes sessions while users are added, and then all users with `delete_users`. Returns the first line of the listing
-/// whose target has every user. Only a stall of a second can leave no such line.
-fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) -> Option<String> {
-    let operator = Operator::new();
-    let users: Vec<String> = (0..40).map(|number| format!("app:user:{number}")).collect();
-    let routine = ["MSET app:session:a 1 app:session:b 2", "DEL app:session:a app:session:b"];
-    for added in users.chunks(10) {
-        run(server, &routine);
-        run(server, &[&format!("MSET {} old", added.join(" old "))]);
-    }
-
-    // With partitions, a target cannot separate two commits of the same millisecond.
-    mark();
-    run(server, &routine);
-    let started_at = Instant::now();
-    delete_users(&operator, &users);
-    let may_have_stalled = started_at.elapsed() > Duration::from_secs(1);
-    run(server, &routine);
-
-    // The files have the whole deletion once they show no user at a later time.
-    run(server, &["SET app:last value"]);
-    rewind_until(&operator, server, "--to-time 0s --prefix app:last -f last.ndjson", "wrote 1 key ");
-    rewind_until(&operator, server, "--to-time 0s --prefix app: -f last.ndjson", "wrote 1 key ");
-
-    let listed = rewind_until(&operator, server, "--list", "app:user:");
-    let has_all_users = |line: &str| {
-        let Some((_, target)) = line.split_once(", use ") else { return false };
-        let export = format!("{target} --prefix app:user: -f users.ndjson");
-        rewind_until(&operator, server, &export, "wrote ").contains("wrote 40 keys")
-    };
-    let line = listed.lines().find(|line| has_all_users(line));
-    assert!(line.is_some() || may_have_stalled, "no target has all users: {listed}");
-    line.map(str::to_owned)
-}
-
-fn delete_in_batches(server: &Server, keys: &[String], batch: usize) {
-    for keys in keys.chunks(batch) {
-        run(server, &[&format!("DEL {}", keys.join(" "))]);
-    }
-}
-
-/// Returns whether `condition` holds in one of a few attempts. The listing groups commits by their times, so the pauses of a
-/// busy machine can split a deletion.
-fn in_some_attempt(condition: impl Fn() -> bool) -> bool {
-    (0..10).any(|_| condition())
-}
-
-#[test]
-fn deletion_is_listed_by_its_own_size_and_prefix_in_every_mode() {
-    for batch in [None, Some(1), Some(3)] {
-        let is_listed_whole = |server: &Server| {
-            let line = line_that_restores_all_users(server, |operator, users| match batch {
-                None => drop(operator.ok(&server.url(), "delete --prefix app:user: --yes")),
-                Some(batch) => delete_in_batches(server, users, batch),
-            });
-            line.is_some_and(|line| line.contains(r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#))
-        };
-
-        assert!(in_some_attempt(|| is_listed_whole(&Server::start_with(&KEEP))), "{batch:?}");
-        assert!(in_some_attempt(|| is_listed_whole(&Nodes::unpartitioned_with(1, &KEEP)[0])), "{batch:?}");
-        assert!(in_some_attempt(|| is_listed_whole(&Nodes::start_with(8, 1, &KEEP)[0])), "{batch:?}");
-    }
-}
-
-#[test]
-fn deletion_that_begins_slowly_gets_a_target_with_all_its_keys() {
-    assert!(in_some_attempt(|| {
-        let server = Server::start_with(&KEEP);
-        let line = line_that_restores_all_users(&server, |_, users| {
-            for keys in [&users[..1], &users[1..2], &users[2..3], &users[3..]] {
-                sleep(Duration::from_millis(250));
-                delete_in_batches(&server, keys, keys.len());
-            }
-        });
-
-        line.is_some_and(|line| line.contains("lacks a few keys that were deleted just before"))
-    }));
 }
 
 #[test]
