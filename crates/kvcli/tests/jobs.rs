@@ -293,7 +293,7 @@ fn kvcli_reports_a_command_that_it_may_not_signal() {
     let lock = "setpriv --bounding-set -kill kvcli lock job --ttl 3s --";
     let (_server, user) = start();
     if !kvd_platform::IS_LINUX || user.ok("id -u") != "0\n" {
-        return;
+        return kvd_testkit::not_tested("a command that kvcli may not signal: requires root on Linux");
     }
 
     let step = "setpriv --reuid 65534 sh -c 'echo $$; exec sleep 100' > pid 2>&1";

@@ -1,8 +1,14 @@
 //! Tests configuration with the real binary: the precedence of sources, and errors that name their source and exit with
 //! status 2 before anything starts.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
+
+use kvd_testkit::not_tested;
+use rustix::process::geteuid;
+
+use crate::unprivileged;
 
 /// A `kvd config check` command that is isolated from the user's environment variables and files.
 struct Check {
@@ -12,8 +18,11 @@ struct Check {
 
 impl Check {
     fn new() -> Check {
+        Check::of(Command::new(env!("CARGO_BIN_EXE_kvd")))
+    }
+
+    fn of(mut command: Command) -> Check {
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kvd"));
         command.env_clear().env("HOME", dir.path()).current_dir(dir.path()).args(["config", "check"]);
         Check { dir, command }
     }
@@ -379,18 +388,19 @@ fn invalid_settings_are_rejected() {
 
 #[test]
 fn without_a_home_the_data_directory_must_be_named() {
-    let homeless = || {
-        let mut check = Check::new().file("kvd.toml", "");
+    let homeless = |check: Check| {
+        let mut check = check.file("kvd.toml", "");
         check.command.env_remove("HOME");
         check
     };
-    homeless().args(&["--data-dir", "data"]).accepted();
-    if rustix::process::geteuid().is_root() {
-        // For root, the data directory defaults to /var/lib/kvd.
-        homeless().accepted();
-    } else {
-        assert!(homeless().rejected().ends_with("specify one with --data-dir"));
+    homeless(Check::of(unprivileged::kvd())).args(&["--data-dir", "data"]).accepted();
+    assert!(homeless(Check::of(unprivileged::kvd())).rejected().ends_with("specify one with --data-dir"));
+
+    if !geteuid().is_root() {
+        return not_tested("the default data directory of root: requires root");
     }
+    // For root, the data directory defaults to /var/lib/kvd.
+    homeless(Check::new()).accepted();
 }
 
 #[test]
@@ -453,14 +463,27 @@ fn a_file_may_be_saved_by_any_editor() {
 
 #[test]
 fn file_created_by_root_is_readable_by_the_service_user() {
-    use std::os::unix::fs::PermissionsExt as _;
+    if !geteuid().is_root() {
+        return not_tested("a configuration file that root creates: requires root");
+    }
+    assert_eq!(modes_after_init(&Command::new(env!("CARGO_BIN_EXE_kvd"))), [0o755, 0o755, 0o644]);
+}
+
+#[test]
+fn file_created_by_an_ordinary_user_follows_the_umask() {
+    assert_eq!(modes_after_init(&unprivileged::kvd()), [0o700, 0o700, 0o600]);
+}
+
+/// Runs `kvd config init` with the umask 077, and returns the modes of the two new directories and of the file.
+fn modes_after_init(kvd: &Command) -> [u32; 3] {
     let dir = tempfile::tempdir().unwrap();
-    let line = format!("umask 077; {} config init etc/kvd/kvd.toml", env!("CARGO_BIN_EXE_kvd"));
-    assert!(Command::new("sh").args(["-c", &line]).current_dir(dir.path()).output().unwrap().status.success());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"umask 077; "$@" config init etc/kvd/kvd.toml"#, "sh"]);
+    let output = shell.arg(kvd.get_program()).args(kvd.get_args()).current_dir(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 
     let mode = |path: &str| std::fs::metadata(dir.path().join(path)).unwrap().permissions().mode() & 0o777;
-    let expected = if rustix::process::geteuid().is_root() { [0o755, 0o755, 0o644] } else { [0o700, 0o700, 0o600] };
-    assert_eq!(["etc", "etc/kvd", "etc/kvd/kvd.toml"].map(mode), expected);
+    ["etc", "etc/kvd", "etc/kvd/kvd.toml"].map(mode)
 }
 
 #[test]

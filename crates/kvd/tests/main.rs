@@ -29,4 +29,5 @@ mod service;
 mod stalled_clients;
 mod switching;
 mod unix_socket;
+mod unprivileged;
 mod vanished_clients;

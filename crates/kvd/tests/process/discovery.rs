@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kvd_testkit::{not_tested, wait_for_exit};
+use kvd_testkit::wait_for_exit;
 
 use crate::process::sandbox::{Outcome, Sandbox, kill};
 
@@ -172,10 +172,10 @@ fn server_is_found_after_its_directory_is_moved() {
 #[test]
 fn start_requires_a_data_directory_if_a_local_store_exists() {
     let sandbox = Sandbox::new();
-    sandbox.start().ready();
-    sandbox.kvd(&["stop"]).exits_with(0);
+    let kvd = |args: &[&str]| Outcome::of(sandbox.unprivileged_command(args).output().unwrap());
+    kvd(&["start", "--listen", "127.0.0.1:0", "--data-dir", "data"]).exits_with(0);
+    kvd(&["stop", "--data-dir", "data"]).exits_with(0);
 
-    let kvd = |args: &[&str]| Outcome::of(sandbox.bare_command(args).output().unwrap());
     let other = ["--listen", "127.0.0.1:0", "--data-dir", "other"];
     let notes = kvd(&[&["start"], &other[..]].concat()).exits_with(0).stderr;
     assert!(
@@ -184,10 +184,10 @@ fn start_requires_a_data_directory_if_a_local_store_exists() {
     );
     kvd(&["stop", "--data-dir", "other"]).exits_with(0);
 
-    if rustix::process::geteuid().is_root() {
-        return not_tested("starting without --data-dir, because root would use the system-wide directory");
-    }
-    let refused = kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(1);
+    let started = kvd(&["start", "--listen", "127.0.0.1:0"]);
+    // If a server has started after all, the sandbox would not stop it.
+    kvd(&["stop"]).exits_with(0);
+    let refused = started.exits_with(1);
     assert!(refused.stderr.contains("add --data-dir ./data to use the existing store"), "{}", refused.stderr);
 }
 

@@ -38,7 +38,15 @@ impl Sandbox {
 
     /// Returns a `kvd` command with only these arguments, isolated from the user's environment variables and files.
     pub(crate) fn bare_command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kvd"));
+        self.isolate(Command::new(env!("CARGO_BIN_EXE_kvd")), args)
+    }
+
+    /// Works like [`Sandbox::bare_command`], but never runs `kvd` as root, so the default data directory is in the sandbox.
+    pub(crate) fn unprivileged_command(&self, args: &[&str]) -> Command {
+        self.isolate(crate::unprivileged::kvd(), args)
+    }
+
+    fn isolate(&self, mut command: Command, args: &[&str]) -> Command {
         command.env_clear().env("HOME", self.dir.path()).env("KVD_CONFIG", "/dev/null");
         command.env("XDG_RUNTIME_DIR", self.dir.path().join("run"));
         // Use a free port, because concurrent tests cannot share the default one.
