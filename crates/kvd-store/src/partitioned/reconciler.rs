@@ -276,7 +276,10 @@ impl ReplicaReconciler {
                     joined = joining => joined.map(drop).context("cannot copy the replica"),
                     () = node.stops() => bail!("the node is stopping"),
                 }
-            })
+            })?;
+
+            info!(partition, throttled = pace.is_some(), "copied the replica from the leader");
+            Ok(())
         })
         .await?;
 
@@ -329,8 +332,13 @@ impl ReplicaReconciler {
 
     async fn open(&self) -> anyhow::Result<()> {
         let partition = self.partition;
+        let pace = throttle(&self.node, partition);
+        let throttled = pace.is_some();
+
         // One thread leaves the other cores to the requests.
-        self.blocking(move |node| node.open_replica(partition, 1, throttle(node, partition))).await
+        self.blocking(move |node| node.open_replica(partition, 1, pace)).await?;
+        info!(throttled, "loaded the replica");
+        Ok(())
     }
 
     async fn close(&self) -> anyhow::Result<()> {

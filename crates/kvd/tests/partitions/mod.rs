@@ -9,3 +9,4 @@ mod rest;
 mod sharing;
 mod starting;
 mod survivor;
+mod throttling;
