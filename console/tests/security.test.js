@@ -147,9 +147,9 @@ test("stored markup is text in the console, and has no access to it when it is o
     assert.equal(await page.locator("#stored").count(), 0);
 
     const [opened] = await Promise.all([page.context().waitForEvent("page"), page.evaluate(() => void open("/v1/keys/page"))]);
-    await opened.waitForLoadState();
+    await opened.waitForURL("**/v1/keys/page");
     assert.notEqual(await opened.title(), "ran");
     assert.notEqual(await page.title(), "ran");
-    if (opened.url().endsWith("/page")) assert.deepEqual(await opened.evaluate(() => [origin, opener]), ["null", null]);
+    assert.deepEqual(await opened.evaluate(() => [origin, opener]), ["null", null]);
   });
 });

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 use kvd_types::{SLOTS, slot};
@@ -182,21 +182,30 @@ fn rest_writes_succeed_during_transfers() {
 
 #[test]
 fn a_write_with_an_unknown_outcome_closes_its_connection() {
+    /// A delay that is well below the election timeout.
+    const DELAY_MAX: Duration = Duration::from_secs(1);
+
     let nodes = Nodes::unpartitioned(3);
     let mut connection = open(&nodes[0]);
+    let started = Instant::now();
     expect(&mut connection, "SET a 1", &["OK"]);
 
     for follower in &nodes[1..] {
         follower.signal(Signal::STOP);
     }
     connection.send(&resp_request(&["SET", "a", "2"]));
+    // The response shows that the leader is running, and so has had the chance to read the write.
+    assert_eq!(ask(nodes[0].address(), "GET /healthz", b"").status, 200);
+    let delay = started.elapsed();
+
     let reply = connection.try_read();
     for follower in &nodes[1..] {
         follower.signal(Signal::CONT);
     }
 
-    // On a slow machine the leader may step down first. The write then has no effect, and the error says so.
+    // After a stall, the leader may step down first. The write then has no effect, and the error says so.
     if let Some(reply) = reply {
+        assert!(delay > DELAY_MAX, "expected a closed connection, found {reply}");
         assert!(reply.to_string().starts_with("(error) CLUSTERDOWN"), "{reply}");
     }
 }
