@@ -1,9 +1,7 @@
 //! Benchmarks a kvd cluster against an etcd cluster. They run alternately on the same host with the same CPU limits.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -12,6 +10,7 @@ use kvd_testkit::Network;
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::load::{self, Load, Work};
+use crate::rounds::{alternate, format_ratio, median, ratios};
 use crate::systems::{Setup, System};
 use crate::time::pass;
 
@@ -37,35 +36,36 @@ pub(crate) struct Options {
     only: Option<String>,
 }
 
-const MEMBERS: u8 = 3;
+pub(crate) const MEMBERS: usize = 3;
 
 /// The number of keys that are loaded before the benchmark.
 const KEYS: u64 = 10_000;
 
-const VALUE_BYTES: usize = 100;
+pub(crate) const VALUE_BYTES: usize = 100;
 
-pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
-}
-
-/// Runs the benchmarks and prints Markdown tables.
-pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let mut lab = Lab::on_disk(network, Some(options.percent));
-    for _ in 0..2 * MEMBERS {
+/// Starts a cluster of each system from its directory of binaries, on its own machines, and sets `keys` keys in it.
+pub(crate) fn start_clusters(lab: &mut Lab, clusters: &[(System, &Path)], keys: u64) -> anyhow::Result<Vec<Group>> {
+    for _ in 0..clusters.len() * MEMBERS {
         lab.add();
     }
 
     let mut groups = Vec::new();
-    // Each cluster has its own machines, and only one cluster is under load at a time.
-    for system in [System::Etcd, System::Kvd] {
-        let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
-        let group = Group { lab: lab.with(machines), system, setup: Setup::of(&options.bin_dir) };
+    for &(system, bin_dir) in clusters {
+        let machines = lab.machines.drain(..MEMBERS).collect();
+        let group = Group { lab: lab.with(machines), system, setup: Setup::of(bin_dir) };
         system.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
         group.settle().map_err(anyhow::Error::msg)?;
-        load::fill(system, &group.addresses(), KEYS, VALUE_BYTES);
+        load::fill(system, &group.addresses(), keys, VALUE_BYTES);
         groups.push(group);
     }
+    Ok(groups)
+}
+
+/// Runs the benchmarks and prints Markdown tables. Only one cluster is under load at a time.
+pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
+    let mut lab = Lab::on_disk(network, Some(options.percent));
+    let clusters = [System::Etcd, System::Kvd].map(|system| (system, options.bin_dir.as_path()));
+    let groups = start_clusters(&mut lab, &clusters, KEYS)?;
     let [etcd, kvd] = &groups[..] else { unreachable!("there are two") };
 
     let works = [
@@ -81,37 +81,30 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     );
     let is_selected = |name: &str| options.only.as_ref().is_none_or(|only| name.contains(only));
     for (name, work, clients, target) in works.into_iter().filter(|(name, ..)| is_selected(name)) {
-        let mut etcd_loads = Vec::new();
-        let mut kvd_loads = Vec::new();
-        for _ in 0..options.rounds {
-            for (group, results) in [(etcd, &mut etcd_loads), (kvd, &mut kvd_loads)] {
-                let benchmark = || measure(group, &group.addresses(), work, clients, options.seconds);
-                results.push(group.committing(group.system, work, benchmark)?);
-            }
-        }
+        let loads = alternate(options.rounds, &groups, |_, group| {
+            group.committing(group.system, work, || measure(group, &group.addresses(), work, clients, options.seconds))
+        })?;
+        let [etcd_loads, kvd_loads] = &loads[..] else { unreachable!("there are two") };
 
-        let rate = |results: &[Load]| median(results.iter().map(Load::rate).collect());
-        let ratios = etcd_loads.iter().zip(&kvd_loads).map(|(etcd, kvd)| kvd.rate() / etcd.rate());
-        let ratio = ratio_cell(ratios.collect());
-        let p99_ms = |results: &[Load]| median(results.iter().map(|load| load.quantile_ms(0.99)).collect());
+        let rate = |results: &[Load]| median(results.iter().map(Load::rate));
+        let ratio = format_ratio(&ratios(kvd_loads, etcd_loads, Load::rate));
+        let p99_ms = |results: &[Load]| median(results.iter().map(|load| load.quantile_ms(0.99)));
         anstream::println!(
             "| {name} | {:.0} | {:.0} | {ratio} | {target} | {:.1} ms | {:.1} ms |",
-            rate(&etcd_loads),
-            rate(&kvd_loads),
-            p99_ms(&etcd_loads),
-            p99_ms(&kvd_loads)
+            rate(etcd_loads),
+            rate(kvd_loads),
+            p99_ms(etcd_loads),
+            p99_ms(kvd_loads)
         );
     }
     if options.only.is_some() {
         return Ok(());
     }
 
-    let local_read_rate = |members: &[Ipv4Addr]| {
-        let rates = (0..options.rounds).map(|_| measure(kvd, members, Work::ReadLocally, 64, options.seconds).rate());
-        median(rates.collect())
-    };
-    let one_member = local_read_rate(&kvd.addresses()[..1]);
-    let all_members = local_read_rate(&kvd.addresses());
+    let local_reads = alternate(options.rounds, &[1, MEMBERS], |_, &members| {
+        Ok(measure(kvd, &kvd.addresses()[..members], Work::ReadLocally, 64, options.seconds))
+    })?;
+    let [one_member, all_members] = [0, 1].map(|side| median(local_reads[side].iter().map(Load::rate)));
     anstream::println!(
         "\nlocal reads of kvd: {one_member:.0} from one member, {all_members:.0} from three, {:.2} times as many (target 2.4)",
         all_members / one_member
@@ -139,15 +132,17 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 }
 
 fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seconds: u64) -> Load {
-    let is_over = AtomicBool::new(false);
     let keys = Vec::from_iter(0..KEYS);
     let clients = load::spread(members, clients, &keys);
-    thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(group.system, &clients, work, VALUE_BYTES, None, &is_over));
-        pass(Duration::from_secs(seconds));
-        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        load.join().expect("it does not panic")
-    })
+    let (load, ()) = load::during(
+        |ended| load::run(group.system, &clients, work, VALUE_BYTES, None, ended),
+        || pass(Duration::from_secs(seconds)),
+    );
+    load
+}
+
+fn addresses_except(group: &Group, member: usize) -> Vec<Ipv4Addr> {
+    group.except(&[member]).into_iter().map(|at| group.name(at)).collect()
 }
 
 /// Measures how long writes are unavailable after the leader is killed or shut down gracefully.
@@ -155,17 +150,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
     let mut gaps: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
     for _ in 0..count {
         let leader = group.leader().expect("the cluster has a leader");
-        let others: Vec<Ipv4Addr> = group
-            .addresses()
-            .into_iter()
-            .enumerate()
-            .filter(|(at, _)| *at != leader)
-            .map(|(_, address)| address)
-            .collect();
-
-        let is_over = AtomicBool::new(false);
-        let gap = thread::scope(|scope| {
-            let response_times = scope.spawn(|| load::answers(group.system, &others, &is_over));
+        let others = addresses_except(group, leader);
+        let stop_leader = || {
             pass(Duration::from_millis(300));
             let start = Instant::now();
             if is_planned {
@@ -174,15 +160,12 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
                 group.kill(leader)
             }
             pass(Duration::from_secs(5).saturating_sub(start.elapsed()));
-            // Relaxed ordering is sufficient, because the stop flag guards no other data.
-            is_over.store(true, Ordering::Relaxed);
+        };
+        let (mut response_times, ()) = load::during(|ended| load::answers(group.system, &others, ended), stop_leader);
 
-            // The outage is the longest gap between responses to any client.
-            let mut response_times = response_times.join().expect("it does not panic");
-            response_times.sort_unstable();
-            response_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
-        });
-
+        // The outage is the longest gap between responses to any client.
+        response_times.sort_unstable();
+        let gap = response_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX);
         gaps.record(gap.as_millis() as u64).expect("it fits");
         group.start(&[leader]).expect("the member starts");
         group.settle().expect("the members come back");
@@ -200,28 +183,20 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
 /// Measures writes with all members up, and then while a follower is down, restarts, and rejoins from a snapshot.
 fn writes_during_follower_outage(group: &Group) -> Vec<(&'static str, Load)> {
     let leader = group.leader().expect("the cluster has a leader");
-    let follower = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
-    let members: Vec<Ipv4Addr> = group
-        .addresses()
-        .into_iter()
-        .enumerate()
-        .filter(|(at, _)| *at != follower)
-        .map(|(_, address)| address)
-        .collect();
+    let follower = (0..MEMBERS).find(|at| *at != leader).expect("there are others");
+    let members = addresses_except(group, follower);
     let keys = Vec::from_iter(0..50 * KEYS);
     let clients = load::spread(&members, 16, &keys);
 
     let phase = |work: &dyn Fn()| {
-        let is_over = AtomicBool::new(false);
-        thread::scope(|scope| {
-            let load = scope.spawn(|| load::run(System::Kvd, &clients, Work::Write, VALUE_BYTES, None, &is_over));
+        let observe = || {
             let start = Instant::now();
             work();
             pass(Duration::from_secs(6).saturating_sub(start.elapsed()));
-            // Relaxed ordering is sufficient, because the stop flag guards no other data.
-            is_over.store(true, Ordering::Relaxed);
-            load.join().expect("it does not panic")
-        })
+        };
+        let (load, ()) =
+            load::during(|ended| load::run(System::Kvd, &clients, Work::Write, VALUE_BYTES, None, ended), observe);
+        load
     };
 
     vec![
@@ -233,13 +208,4 @@ fn writes_during_follower_outage(group: &Group) -> Vec<(&'static str, Load)> {
             phase(&|| group.leave_and_join(follower, || Ok(())).expect("the member joins")),
         ),
     ]
-}
-
-/// Returns the median of the rounds' ratios, or their range if the rounds disagree about the winner.
-fn ratio_cell(mut ratios: Vec<f64>) -> String {
-    ratios.sort_by(f64::total_cmp);
-    match ratios[..] {
-        [lowest, .., highest] if (lowest..=highest).contains(&1.0) => format!("tie ({lowest:.2} to {highest:.2})"),
-        _ => format!("{:.2}", median(ratios)),
-    }
 }

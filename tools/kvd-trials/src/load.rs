@@ -1,11 +1,11 @@
 //! A single-threaded load generator that measures throughput and latency. Its clients run in a closed loop or at a
 //! fixed rate.
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use kvd_client::{Client, Key, Set};
 use rand::rngs::SmallRng;
@@ -61,6 +61,17 @@ impl Work {
 
 fn is_over(ended: &AtomicBool) -> bool {
     ended.load(Ordering::Relaxed) // Relaxed ordering is sufficient, because the stop flag guards no other data.
+}
+
+/// Runs `clients` on another thread while `observe` runs, then sets their stop flag. Returns the results of both.
+pub(crate) fn during<L: Send, T>(clients: impl FnOnce(&AtomicBool) -> L + Send, observe: impl FnOnce() -> T) -> (L, T) {
+    let ended = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let clients = scope.spawn(|| clients(&ended));
+        let observed = observe();
+        ended.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
+        (clients.join().expect("the clients do not panic"), observed)
+    })
 }
 
 /// The member and the key numbers that one client uses. A multi-key request takes consecutive entries of `keys`.

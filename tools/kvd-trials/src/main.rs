@@ -13,6 +13,7 @@
 //! | `preload`, `contents` | the data that every member must hold |
 //! | `settle` | waiting for full redundancy, and testing it |
 //! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
+//! | `rounds` | the benchmarks' alternating rounds, medians and ratios |
 //! | `figures`, `pools`, `scaling` | the benchmarks |
 //! | `summary` | the file that records all runs |
 
@@ -29,6 +30,9 @@ mod nodes;
 mod pools;
 mod preload;
 mod round;
+// Both tools use one method for comparisons. A dependency on `kvd-bench` would link the engine and its allocator.
+#[path = "../../kvd-bench/src/rounds.rs"]
+mod rounds;
 mod scaling;
 mod settle;
 mod summary;

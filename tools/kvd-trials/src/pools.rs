@@ -1,18 +1,17 @@
 //! Measures the CPU time that a cluster's members need for the Redis connections of a pool, which can reach any of them.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use kvd_testkit::Network;
 
-use crate::figures::median;
+use crate::figures::{MEMBERS, VALUE_BYTES, start_clusters};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::load::{self, Target, Work};
-use crate::systems::{Setup, System};
+use crate::rounds::{alternate, format_ratio, median, ratios};
+use crate::systems::System;
 use crate::time::pass;
 use crate::usage::CpuUsage;
 
@@ -32,13 +31,10 @@ pub(crate) struct Options {
     rounds: usize,
 }
 
-const MEMBERS: usize = 3;
 const CLIENTS: usize = 48;
 
 /// Each client has its own keys, so that no transaction conflicts.
 const KEYS_PER_CLIENT: usize = 200;
-
-const VALUE_BYTES: usize = 100;
 
 /// The time in which the clients connect, before a measurement begins.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -67,43 +63,29 @@ struct Cost {
 
 /// Runs the benchmark and prints a Markdown table.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let versions = Vec::from_iter([&options.bin_dir].into_iter().chain(&options.baseline));
+    let versions = [&options.bin_dir].into_iter().chain(&options.baseline);
+    let clusters = Vec::from_iter(versions.map(|bin_dir| (System::Kvd, bin_dir.as_path())));
     let mut lab = Lab::on_disk(network, None);
-    for _ in 0..versions.len() * MEMBERS {
-        lab.add();
-    }
-
-    let mut groups = Vec::new();
-    for bin_dir in versions {
-        let machines = lab.machines.drain(..MEMBERS).collect();
-        let group = Group { lab: lab.with(machines), system: System::Kvd, setup: Setup::of(bin_dir) };
-        System::Kvd.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
-        group.settle().map_err(anyhow::Error::msg)?;
-        load::fill(System::Kvd, &group.addresses(), (CLIENTS * KEYS_PER_CLIENT) as u64, VALUE_BYTES);
-        groups.push(group);
-    }
+    let groups = start_clusters(&mut lab, &clusters, (CLIENTS * KEYS_PER_CLIENT) as u64)?;
 
     // Each round measures every case, so that the rows can be compared with each other.
-    let mut costs = vec![vec![Vec::new(); groups.len()]; CASES.len()];
-    for _ in 0..options.rounds {
-        for ((_, work, reach), by_group) in CASES.into_iter().zip(&mut costs) {
-            for (group, rounds) in groups.iter().zip(by_group) {
-                rounds.push(group.committing(System::Kvd, work, || measure(group, work, reach, options.seconds))??);
-            }
-        }
+    let mut sides = Vec::new();
+    for (_, work, reach) in CASES {
+        sides.extend(groups.iter().map(|group| (group, work, reach)));
     }
+    let by_side = alternate(options.rounds, &sides, |_, &(group, work, reach)| {
+        group.committing(System::Kvd, work, || measure(group, work, reach, options.seconds))?
+    })?;
+    let costs = Vec::from_iter(by_side.chunks(groups.len()));
 
     anstream::println!("| CPU time of an operation | All members | Leader | Baseline: all members | Leader | Ratio |");
     anstream::println!("|---|--:|--:|--:|--:|--:|");
     for ((name, ..), by_group) in CASES.iter().zip(&costs) {
         let baseline =
-            by_group.get(1).map(|baseline| format!("{} | {:.2}", cells(baseline), ratio(&by_group[0], baseline)));
+            by_group.get(1).map(|baseline| format!("{} | {}", cells(baseline), ratio(&by_group[0], baseline)));
         anstream::println!("| {name} | {} | {} |", cells(&by_group[0]), baseline.as_deref().unwrap_or("| |"));
     }
-    anstream::println!(
-        "\nA GET after one SET costs {:.2} times as much as before it (target 1.15).",
-        ratio(&costs[1][0], &costs[0][0])
-    );
+    anstream::println!("\nGET after one SET / GET before it: {} (target 1.15).", ratio(&costs[1][0], &costs[0][0]));
     Ok(())
 }
 
@@ -114,14 +96,11 @@ fn measure(group: &Group, work: Work, reach: Reach, seconds: u64) -> anyhow::Res
     let clients =
         Vec::from_iter(members.cycle().zip(keys.chunks(KEYS_PER_CLIENT)).map(|(member, keys)| Target { member, keys }));
 
-    let is_over = AtomicBool::new(false);
-    let (load, usage) = thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
+    let observe = || {
         pass(WARM_UP);
-        let usage = CpuUsage::during(group, Duration::from_secs(seconds));
-        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (load.join().expect("it does not panic"), usage)
-    });
+        CpuUsage::during(group, Duration::from_secs(seconds))
+    };
+    let (load, usage) = load::during(|ended| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, ended), observe);
     if let Some((_, error)) = load.failures.first() {
         anyhow::bail!("a request failed: {error}");
     }
@@ -133,11 +112,10 @@ fn measure(group: &Group, work: Work, reach: Reach, seconds: u64) -> anyhow::Res
 }
 
 fn cells(rounds: &[Cost]) -> String {
-    let median_of = |part: fn(&Cost) -> f64| median(rounds.iter().map(part).collect());
+    let median_of = |part: fn(&Cost) -> f64| median(rounds.iter().map(part));
     format!("{:.0} µs | {:.0} µs", median_of(|cost| cost.total), median_of(|cost| cost.leader))
 }
 
-/// Returns the median of the rounds' ratios.
-fn ratio(rounds: &[Cost], others: &[Cost]) -> f64 {
-    median(rounds.iter().zip(others).map(|(cost, other)| cost.total / other.total).collect())
+fn ratio(rounds: &[Cost], others: &[Cost]) -> String {
+    format_ratio(&ratios(rounds, others, |cost| cost.total))
 }

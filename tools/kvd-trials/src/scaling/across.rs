@@ -1,8 +1,7 @@
 //! Benchmarks ten-key requests that span one, two and ten partitions against an etcd transaction, and measures how
 //! cross-partition writes slow down single-key requests. Nodes have no CPU limit. Each round measures every case once.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use rand::SeedableRng;
@@ -13,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use crate::figures::median;
 use crate::load::{self, MANY, Protocol, Work};
+use crate::rounds::{alternate, median};
 use crate::settle::SETTLE;
 use crate::systems::System;
 use crate::time::{pass, until};
@@ -83,21 +82,24 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     let spreads = [1, 2, MANY].map(|partitions| (partitions, requests(store, plan.across_keys, partitions)));
     let all = Vec::from_iter(0..plan.across_keys);
     let rows = rows(plan, &spreads, &all);
-    let mut measured: Vec<_> =
-        rows.iter().map(|row| Rounds { name: &row.name, latency: Vec::new(), throughput: Vec::new() }).collect();
 
     let before = ticks()?;
-    for round in 0..plan.rounds {
-        for (row, rounds) in rows.iter().zip(&mut measured) {
-            // The previous load may have caused an election.
-            store.settle()?;
-            for (case, figures) in row.cases.into_iter().zip([&mut rounds.latency, &mut rounds.throughput]) {
-                let benchmark = || measure_case(store, plan, round, case, row.beside);
-                figures.push(store.group.committing(case.system, case.work, benchmark)??);
-            }
-        }
-    }
+    let by_row = alternate(plan.rounds, &rows, |round, row| {
+        // The previous load may have caused an election.
+        store.settle()?;
+        let [latency, throughput] = row.cases;
+        let measure = |case: Workload<'_>| {
+            store.group.committing(case.system, case.work, || measure_case(store, plan, round, case, row.beside))?
+        };
+        Ok((measure(latency)?, measure(throughput)?))
+    })?;
     let stolen = stolen_percent(before, ticks()?);
+
+    let mut measured = Vec::new();
+    for (row, figures) in rows.iter().zip(by_row) {
+        let (latency, throughput) = figures.into_iter().unzip();
+        measured.push(Rounds { name: &row.name, latency, throughput });
+    }
 
     for machine in &store.group.lab.machines {
         machine.run(&format!("kill -9 {}", System::Etcd.process()));
@@ -167,33 +169,25 @@ fn measure_case(
     beside: Option<Workload<'_>>,
 ) -> anyhow::Result<Figure> {
     let mut members = store.group.addresses();
-    let is_over = AtomicBool::new(false);
     // Rotate the members each round, so that a single client does not always use etcd's leader or always a follower.
     members.rotate_left(round % NODES);
-    let ask = |Workload { system, work, keys, clients, rate }| {
-        load::run(system, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, &is_over)
+    let ask = |Workload { system, work, keys, clients, rate }, ended: &AtomicBool| {
+        load::run(system, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, ended)
     };
 
-    let (foreground, background, time, before, after) = thread::scope(|scope| {
-        let foreground = scope.spawn(|| ask(case));
-        let background = scope.spawn(|| beside.map(ask));
+    let observe = || {
         // Give the clients time to connect.
         pass(plan.window / 10);
         let start = Instant::now();
         let before = ticks();
         // Keep the window short, so that all cases and rounds finish within three minutes.
         pass(plan.window * 11 / 20);
-        let time = start..Instant::now();
-        let after = ticks();
-        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (
-            foreground.join().expect("it does not panic"),
-            background.join().expect("the load does not panic"),
-            time,
-            before,
-            after,
-        )
-    });
+        (start..Instant::now(), before, ticks())
+    };
+    let (background, (foreground, (time, before, after))) = load::during(
+        |ended| beside.map(|workload| ask(workload, ended)),
+        || load::during(|ended| ask(case, ended), observe),
+    );
 
     let load = foreground.within(&time);
     let failures = || foreground.failures.iter().chain(background.iter().flat_map(|background| &background.failures));
@@ -220,7 +214,7 @@ fn print(plan: &Plan, measured: &[Rounds<'_>], stolen: f64) {
         plan.rounds
     );
 
-    let median_of = |figures: &[Figure], figure: fn(&Figure) -> f64| median(figures.iter().map(figure).collect());
+    let median_of = |figures: &[Figure], figure: fn(&Figure) -> f64| median(figures.iter().map(figure));
     for Rounds { name, latency, throughput } in measured {
         let beside: Option<Vec<f64>> = throughput.iter().map(|figure| figure.beside_a_second).collect();
         anstream::println!(

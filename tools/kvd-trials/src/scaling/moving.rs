@@ -1,8 +1,7 @@
 //! Measures latency under a fixed load while a fourth node joins a loaded three-node cluster and receives replicas.
 //! Nodes have no CPU limit.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -40,13 +39,11 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     wait_for_quiet(store)?;
 
     let keys = Vec::from_iter(0..keys);
-    let is_over = AtomicBool::new(false);
     let clients = load::spread(&store.group.addresses(), CLIENTS, &keys);
-    let run_load = |work, rate| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
+    let run_load =
+        |work, rate, ended: &AtomicBool| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), ended);
 
-    let (gets, sets, times) = thread::scope(|scope| {
-        let gets = scope.spawn(|| run_load(Work::Read, plan.gets_a_second));
-        let sets = scope.spawn(|| run_load(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
+    let add_node = || {
         pass(plan.window / 2);
         let steady = Instant::now();
         let first = ticks();
@@ -54,11 +51,13 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         let joins = Instant::now();
         let second = ticks();
 
-        let grown = store.grow(NODES + 1);
-        let times = grown.and_then(|()| Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?])));
-        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (gets.join().expect("it does not panic"), sets.join().expect("the load does not panic"), times)
-    });
+        store.grow(NODES + 1)?;
+        anyhow::Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?]))
+    };
+    let (gets, (sets, times)) = load::during(
+        |ended| run_load(Work::Read, plan.gets_a_second, ended),
+        || load::during(|ended| run_load(Work::Write, plan.gets_a_second / GETS_FOR_A_SET, ended), add_node),
+    );
 
     let (times, ticks) = times?;
     let stolen = [0, 1].map(|at| stolen_percent(ticks[at], ticks[at + 1]));

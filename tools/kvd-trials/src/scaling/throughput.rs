@@ -1,9 +1,6 @@
 //! Measures single-key throughput by cluster size. All nodes share one core with equal CPU limits, and the clients use
 //! another core. Each round grows a new store through all sizes.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-
 use anyhow::{Context as _, bail, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::Serialize;
@@ -11,8 +8,8 @@ use serde_json::Value;
 
 use super::store::Store;
 use super::{Plan, by_doubling};
-use crate::figures::median;
 use crate::load::{self, Target, Work};
+use crate::rounds::median;
 use crate::systems::System;
 use crate::time::pass;
 use crate::usage::CpuUsage;
@@ -116,15 +113,13 @@ fn measure_work(
         load::spread(&addresses, plan.clients, &all)
     };
 
-    let is_over = AtomicBool::new(false);
-    let (full_load, usage) = thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
+    let observe = || {
         // Give the clients time to connect.
         pass(plan.window / 3);
-        let usage = CpuUsage::during(&store.group, plan.window);
-        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (load.join().expect("it does not panic"), usage)
-    });
+        CpuUsage::during(&store.group, plan.window)
+    };
+    let (full_load, usage) =
+        load::during(|ended| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, ended), observe);
     store.cap(None);
 
     let usage = usage?;
@@ -154,8 +149,7 @@ fn print(plan: &Plan, rounds: &[Round]) {
     );
 
     for (work, (name, ..)) in WORKS.iter().enumerate() {
-        let median_of =
-            |at, figure: fn(&Figure) -> f64| median(of_size(at).map(|round| figure(&round.works[work])).collect());
+        let median_of = |at, figure: fn(&Figure) -> f64| median(of_size(at).map(|round| figure(&round.works[work])));
         for (at, size) in plan.sizes.iter().enumerate() {
             anstream::println!(
                 "| {name} | {size} | {:.0} | {} | {:.0} µs | {:.1}% | {:.0}% | {:.0} ms | {} |",
@@ -172,7 +166,7 @@ fn print(plan: &Plan, rounds: &[Round]) {
 
     anstream::println!("\n| nodes | CPU of an idle node |\n|---|---|");
     for (at, size) in plan.sizes.iter().enumerate() {
-        anstream::println!("| {size} | {:.2}% |", median(of_size(at).map(|round| round.idle_percent).collect()));
+        anstream::println!("| {size} | {:.2}% |", median(of_size(at).map(|round| round.idle_percent)));
     }
     anstream::println!();
 }
