@@ -124,7 +124,7 @@ impl Group {
     }
 
     /// Runs a benchmark. If its `work` is a write to kvd, fails unless the revision advances, because a write that changes
-    /// nothing is cheap. With partitions, the highest revision must advance.
+    /// nothing is cheap.
     pub(crate) fn committing<T>(&self, system: System, work: Work, benchmark: impl FnOnce() -> T) -> anyhow::Result<T> {
         if system != System::Kvd
             || !matches!(work, Work::Write | Work::WriteMany(_) | Work::MostlyRead | Work::Transaction)
@@ -133,15 +133,23 @@ impl Group {
         }
 
         let client = self.client(0);
-        let before = client.stats()?.revision;
+        let before = self.total_revision(&client)?;
         let result = benchmark();
 
         let has_advanced = || {
-            let revision = client.stats().map_err(|error| error.to_string())?.revision;
+            let revision = self.total_revision(&client).map_err(|error| error.to_string())?;
             if revision > before { Ok(()) } else { Err(format!("expected commits, found revision {revision} again")) }
         };
         until(REPORTED, has_advanced).map_err(anyhow::Error::msg)?;
         Ok(result)
+    }
+
+    /// Returns the store's revision, or the sum of the partitions' revisions, because a short load may not reach them all.
+    fn total_revision(&self, client: &blocking::Client) -> anyhow::Result<u64> {
+        if self.setup.partitions.is_none() {
+            return Ok(client.stats()?.revision);
+        }
+        Ok(client.partitions()?.partitions.iter().map(|partition| partition.revision).sum())
     }
 
     /// Returns the name that messages and log files use for a member.
