@@ -30,6 +30,9 @@ const FAULTS: usize = 12;
 /// The time after which a run is considered hung.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
+/// The time limit of the first run that looks for a violation. Each further run gets this much more.
+const RUN_LIMIT_STEP: Duration = Duration::from_secs(10);
+
 /// The number of clients that write random keys.
 const WRITERS: u64 = 3;
 
@@ -49,6 +52,11 @@ struct Clients {
 }
 
 impl Clients {
+    /// Fails if a reader has detected a violation.
+    fn check_reads(&self) -> Result<(), String> {
+        self.violation.lock().unwrap().take().map_or(Ok(()), Err)
+    }
+
     fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed) // a stop flag that publishes no data
     }
@@ -250,6 +258,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let mut random = SmallRng::seed_from_u64(seed);
     for _ in 0..FAULTS {
         fault(&mut group, &mut random).await;
+        clients.check_reads()?;
     }
 
     group.network.heal();
@@ -257,11 +266,15 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     for task in tasks {
         task.await.map_err(|error| format!("a client failed: {error}"))?;
     }
-    group.settle().await;
+    clients.check_reads()?;
 
+    // Check the leader first, because members that have lost a write may never converge.
     let acknowledged = std::mem::take(&mut *clients.acknowledged.lock().unwrap());
-    let violation = clients.violation.lock().unwrap().take();
-    let result = violation.map_or(Ok(()), Err).and_then(|()| check(&group, &acknowledged));
+    let leader = group.working_leader().await;
+    check_writes(&group, leader, &acknowledged)?;
+
+    group.settle().await;
+    let result = group.running.keys().try_for_each(|id| check_writes(&group, *id, &acknowledged));
     let result = result.and_then(|()| check_collections(&group, &clients.edited.lock().unwrap()));
 
     for id in [1, 2, 3] {
@@ -270,13 +283,12 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     result.map(|()| acknowledged.len())
 }
 
-fn check(group: &Group, acknowledged: &[(Revision, String, String)]) -> Result<(), String> {
-    for (id, member) in &group.running {
-        for (revision, key, value) in acknowledged {
-            let found = read_at(&member.engine, key, *revision);
-            if found.as_ref() != Some(value) {
-                return Err(format!("{key} was {value} at {revision}, and is {found:?} there on member {id}"));
-            }
+/// Checks that a member has every acknowledged write at its revision.
+fn check_writes(group: &Group, id: u64, acknowledged: &[(Revision, String, String)]) -> Result<(), String> {
+    for (revision, key, value) in acknowledged {
+        let found = read_at(&group.running[&id].engine, key, *revision);
+        if found.as_ref() != Some(value) {
+            return Err(format!("{key} was {value} at {revision}, and is {found:?} there on member {id}"));
         }
     }
     Ok(())
@@ -311,16 +323,36 @@ async fn acknowledged_writes_survive_random_faults() {
     assert!(acknowledged > 0);
 }
 
-/// Asserts that some run detects the injected bug through a violation, a halted member, a panic or a timeout.
-fn is_caught(bug: Fault) {
+/// How a run must fail to count as detecting an injected bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Symptom {
+    /// A check finds a wrong value, or a member halts. A timeout does not count, because a slow machine can cause it too.
+    Violation,
+    /// Any failure, including a panic or a timeout. This is for a bug that makes requests hang.
+    AnyFailure,
+}
+
+/// Asserts that some run detects the injected bug.
+fn is_caught(bug: Fault, symptom: Symptom) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let is_found = runtime.block_on(async {
         let _alone = INJECTION_LOCK.write().await;
         inject_in_process(Some(bug));
+
         let mut is_found = false;
         for seed in 0..30 {
-            let run = tokio::time::timeout(RUN_MAX, AssertUnwindSafe(run(seed)).catch_unwind()).await;
-            is_found = !matches!(run, Ok(Ok(Ok(_))));
+            // A run that hangs shows no violation, so it is abandoned early. The limit grows, to suit a slow machine.
+            let limit = match symptom {
+                Symptom::Violation => RUN_MAX.min(RUN_LIMIT_STEP * (seed as u32 + 1)),
+                Symptom::AnyFailure => RUN_MAX,
+            };
+
+            let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed)).catch_unwind()).await;
+            println!("seed {seed}: {run:?}");
+            is_found = match run {
+                Ok(Ok(result)) => result.is_err(),
+                Ok(Err(_)) | Err(_) => symptom == Symptom::AnyFailure,
+            };
             if is_found {
                 break;
             }
@@ -336,15 +368,15 @@ fn is_caught(bug: Fault) {
 
 #[test]
 fn detects_acknowledgement_before_quorum() {
-    is_caught(Fault::VisibleBeforeQuorum);
+    is_caught(Fault::VisibleBeforeQuorum, Symptom::Violation);
 }
 
 #[test]
 fn detects_read_without_leadership_confirmation() {
-    is_caught(Fault::ReadUnconfirmed);
+    is_caught(Fault::ReadUnconfirmed, Symptom::Violation);
 }
 
 #[test]
 fn detects_uncommitted_writes_that_are_not_discarded() {
-    is_caught(Fault::UncommittedKept);
+    is_caught(Fault::UncommittedKept, Symptom::AnyFailure);
 }

@@ -166,19 +166,25 @@ impl Group {
         time::until("a leader", leads).await
     }
 
+    /// Waits until a leader commits a write, and returns its ID. That member has all earlier commits.
+    pub(crate) async fn working_leader(&mut self) -> u64 {
+        let has_written = async || {
+            self.reopen().await;
+            let leader = self.leader().await;
+            write(&self.running[&leader].engine, "settled", "1").await.ok().map(|_| leader)
+        };
+
+        time::until("a leader that commits a write", has_written).await
+    }
+
     /// Waits until all members have caught up with the leader.
     pub(crate) async fn settle(&mut self) {
-        let mut has_written = false;
+        // Write only once: followers learn of a commit after the leader, so each further write would leave them behind
+        // again.
+        self.working_leader().await;
+
         let is_settled = async || {
             self.reopen().await;
-            // Write only once: followers learn of a commit after the leader, so each further write would leave them
-            // behind again.
-            if !has_written {
-                let leader = self.leader().await;
-                write(&self.running[&leader].engine, "settled", "1").await.ok()?;
-                has_written = true;
-            }
-
             let states = self.running.values().map(|member| (member.cluster.applied(), member.engine.revision()));
             let states: Vec<_> = states.collect();
             states.iter().all(|state| *state == states[0]).then_some(())
