@@ -14,7 +14,6 @@ mod mock;
 mod prefix;
 pub(crate) mod relay;
 mod rewind;
-mod rewind_timing;
 mod s3;
 mod schedule;
 mod seaweed;
