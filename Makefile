@@ -78,11 +78,13 @@ test: ## Test the product, without its slowest tests and with a tenth of each ra
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
 # the tests that compare commands with Redis or Valkey, `make test-switching` those that move data to or from them, and
 # `make test-backups` those that need an S3 server.
+TESTS_OF_OTHER_TARGETS := in_large_cases against_redis agree_with_valkey redis_replies_match backups::s3 switching::
+
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size
 
 test-slow: ## Run the tests that `make test` never runs: the slow ones, the documentation's and the tools'
-	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3 --skip switching::)
+	$(call run-tests,,--ignored $(addprefix --skip ,$(TESTS_OF_OTHER_TARGETS)))
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc

@@ -74,7 +74,8 @@ ci() {
         rm -r "$clone/data"
     fi
 
-    env -u CARGO_TARGET_DIR -u MAKELEVEL "$clone/.ci/run" "$1"
+    # A test that lacks a privilege must fail here, instead of passing with a notice.
+    env -u CARGO_TARGET_DIR -u MAKELEVEL KVD_TEST_ALL=1 "$clone/.ci/run" "$1"
 }
 
 # Runs the stage $1, whose command follows, and records its duration.

@@ -62,7 +62,8 @@ test-commands: debug-build ## Compare random commands with Redis 7.4 (more with 
 	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
 		REDIS_8_SERVER=$(abspath $(call program,redis-8.8)) VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) \
 		$(CARGO) test --locked --test operations -- --ignored against_redis round_trips
-	VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) $(CARGO) test --locked --test server -- --ignored agree_with_valkey
+	REDIS_SERVER=$(abspath $(REDIS_SERVER)) VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) \
+		$(CARGO) test --locked --test server -- --ignored agree_with_valkey redis_replies_match
 	$(PYTHON) bench/commands.py --check --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/bench-commands
 
 test-switching: debug-build ## Test moving data and passwords between kvd, Redis and Valkey
