@@ -102,9 +102,11 @@ def compare_type(servers: list[Store], kind: DataType, size: int, rounds: int) -
 
 
 def compare_jobs(servers: list[Store], rounds: int) -> None:
+    python = program("libraries-python")
+
     def measure(server: Store) -> float:
         def load() -> None:
-            expect_equal("finished jobs", output(program("libraries-python"), "-c", RQ_JOBS, server.resp_port), str(JOBS))
+            expect_equal("finished jobs", output(python, "-c", RQ_JOBS, server.resp_port), str(JOBS))
 
         server.call("FLUSHALL")
         # Adding a job and finishing it are separate commits.
