@@ -348,7 +348,6 @@ fn is_caught(bug: Fault, symptom: Symptom) {
             };
 
             let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed)).catch_unwind()).await;
-            println!("seed {seed}: {run:?}");
             is_found = match run {
                 Ok(Ok(result)) => result.is_err(),
                 Ok(Err(_)) | Err(_) => symptom == Symptom::AnyFailure,
