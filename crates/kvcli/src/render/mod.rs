@@ -147,7 +147,7 @@ impl Output {
     /// Prints a warning on standard error, even with `--quiet`.
     pub(crate) fn warn(&mut self, message: impl Display) -> io::Result<()> {
         self.out.flush()?;
-        print_diagnostic(format!("warning: {message}\n"));
+        print_warning(message);
         Ok(())
     }
 
@@ -226,6 +226,11 @@ fn shown(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> String {
     let mut out = Vec::new();
     write(&mut out).unwrap();
     String::from_utf8(out).unwrap()
+}
+
+/// Prints a warning. A command that also writes to standard output uses [`Output::warn`], which keeps the order of both.
+pub(crate) fn print_warning(message: impl Display) {
+    print_diagnostic(format!("warning: {message}\n"));
 }
 
 /// Writes to standard error in one call, so that the output of other programs cannot interrupt a line.

@@ -36,22 +36,38 @@ pub(super) async fn read(store: &Client) -> Result<Option<Libraries>, Stopped> {
 
 /// Replaces the target's libraries if they differ from `wanted`, and then compares them again.
 pub(super) async fn copy(wanted: &Libraries, target: &Client) -> Result<(), Stopped> {
+    match try_copy(wanted, target).await? {
+        Outcome::Copied => Ok(()),
+        Outcome::Rejected(failure) => Err(Stopped::Permanently(failure)),
+    }
+}
+
+pub(super) enum Outcome {
+    Copied,
+    /// The target cannot load the libraries, and keeps those that it had.
+    Rejected(Failure),
+}
+
+/// Works like [`copy`], but lets the caller continue if the target rejects the libraries.
+pub(super) async fn try_copy(wanted: &Libraries, target: &Client) -> Result<Outcome, Stopped> {
     match target.libraries().await? {
-        Some(found) if found == *wanted => return Ok(()),
-        None if wanted.is_empty() => return Ok(()),
-        None => return Err(Stopped::Permanently(unsupported().at("the target"))),
-        Some(_) => target.set_libraries(wanted).await.map_err(|error| match error.status() {
-            Some(StatusCode::UNPROCESSABLE_ENTITY) => {
-                let failure = Failure::from(error).at("the target cannot load the source's function libraries");
-                Stopped::Permanently(failure.hint("change or delete the library on the source"))
-            }
-            _ => error.into(),
-        })?,
+        Some(found) if found == *wanted => return Ok(Outcome::Copied),
+        None if wanted.is_empty() => return Ok(Outcome::Copied),
+        None => return Ok(Outcome::Rejected(unsupported().at("the target"))),
+        Some(_) => {}
+    }
+
+    if let Err(error) = target.set_libraries(wanted).await {
+        if !matches!(error.status(), Some(StatusCode::UNPROCESSABLE_ENTITY | StatusCode::PAYLOAD_TOO_LARGE)) {
+            return Err(error.into());
+        }
+        let failure = Failure::from(error).at("the target cannot load the source's function libraries");
+        return Ok(Outcome::Rejected(failure.hint("change or delete the library on the source")));
     }
 
     if target.libraries().await?.as_ref() != Some(wanted) {
         let error = anyhow!("the target's function libraries differ after they were copied");
         return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
     }
-    Ok(())
+    Ok(Outcome::Copied)
 }

@@ -151,7 +151,7 @@ pub(super) async fn require_suitable(address: &Address, target: &Target, output:
     Ok(())
 }
 
-fn describe(failure: &Failure) -> String {
+pub(super) fn describe(failure: &Failure) -> String {
     let error = failure.error.iter().map(|error| format!("{error:#}"));
     error.chain(failure.hint.clone()).collect::<Vec<_>>().join("; ")
 }
@@ -361,7 +361,7 @@ impl Report {
             let findings = if has_libraries { &mut self.problems } else { &mut self.notes };
             findings.push(format!("{warning}; grant +function|list, or load them into the target after the cut-over"));
         } else if has_libraries && target.libraries().await?.is_none() {
-            self.obstacles.push(unsupported().at("the target"));
+            self.problems.push(describe(&unsupported().at("the target")));
         } else if has_libraries {
             let bytes: usize = source.libraries().await?.unwrap_or_default().sources.iter().map(Vec::len).sum();
             if bytes > LIBRARIES_BYTES_MAX {

@@ -7,9 +7,11 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
+use kvd_client::Libraries;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::address::{Address, Role};
+use super::check::describe;
 use super::compare::Walk;
 use super::copier::Copier;
 use super::feeds::{Feeds, Start};
@@ -18,9 +20,9 @@ use super::schedule::Schedule;
 use super::snapshot::SnapshotReader;
 use super::store::{Kvd, Store};
 use super::{disconnected, history, replication};
-use crate::render::Output;
+use crate::render::{Output, print_warning};
 use crate::run::mirror::copy::staging_key;
-use crate::run::mirror::libraries::{self, Poll};
+use crate::run::mirror::libraries::{self, Outcome, Poll};
 use crate::run::mirror::records::{Lines, Name};
 use crate::run::mirror::target::{History, Phase, Target, read_state, require_no_eviction};
 use crate::run::mirror::{Stopped, key_progress, now_ms, progress};
@@ -45,6 +47,8 @@ pub(super) struct Session {
     probed_at: Option<Instant>,
     /// `None` if the source refuses to list its function libraries.
     libraries_poll: Option<Poll>,
+    /// The source's current libraries, if the target has rejected them.
+    rejected_libraries: Option<Libraries>,
     /// The newest time whose writes the target is known to have, apart from the deferred large keys.
     synced_at_ms: Option<u64>,
     /// The longest time to apply a batch since the last probe.
@@ -95,6 +99,7 @@ impl Session {
             probes: VecDeque::new(),
             probed_at: None,
             libraries_poll,
+            rejected_libraries: None,
             batch_time: Duration::ZERO,
             schedule: Schedule::default(),
             pace,
@@ -175,15 +180,28 @@ impl Session {
         Ok(())
     }
 
-    /// Gives the target the source's function libraries, unless the source has refused to list them from the start.
-    pub(super) async fn copy_libraries(&self) -> Result<(), Stopped> {
+    /// Gives the target the source's function libraries, unless the source has refused to list them from the start. If the
+    /// target rejects them, the mirror warns and continues, because the keys can move without the libraries.
+    pub(super) async fn copy_libraries(&mut self) -> Result<(), Stopped> {
         if self.libraries_poll.is_none() {
             return Ok(());
         }
         let wanted = self.copier.stores().source.libraries().await?;
         let wanted =
             wanted.ok_or_else(|| disconnected(Role::Source, "it now refuses to list its function libraries"))?;
-        libraries::copy(&wanted, &self.copier.target.client).await
+        if self.rejected_libraries.as_ref() == Some(&wanted) {
+            return Ok(());
+        }
+
+        self.rejected_libraries = match libraries::try_copy(&wanted, &self.copier.target.client).await? {
+            Outcome::Copied => None,
+            Outcome::Rejected(failure) => {
+                let reason = describe(&failure);
+                self.progress.suspend(|| print_warning(format_args!("no function library is copied: {reason}")));
+                Some(wanted)
+            }
+        };
+        Ok(())
     }
 
     /// Returns whether the source reports every change.
