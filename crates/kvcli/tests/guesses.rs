@@ -136,6 +136,25 @@ fn properties_are_read_as_java_reads_them() {
 }
 
 #[test]
+fn env_files_with_the_extension_of_properties_do_not_lose_keys_silently() {
+    let (_server, user) = start();
+
+    for (text, env_pairs) in [("app:1=x\napp:2=y", "app:1\tx\napp:2\ty\n"), ("export a=1\nexport b=2", "a\t1\nb\t2\n")]
+    {
+        write(&user, "app.properties", text.as_bytes());
+        assert!(user.ok("kvcli import -q app.properties").contains("--format env"), "{text}");
+        assert_eq!(user.ok("kvcli import -q app.properties --format properties"), "");
+        assert_eq!(take_pairs(&user).lines().count(), 1);
+
+        assert_eq!(user.ok("kvcli import -q app.properties --format env"), "");
+        assert_eq!(take_pairs(&user), env_pairs);
+    }
+
+    write(&user, "app.properties", b"a=1\na=2");
+    assert_eq!(user.ok("kvcli import -q app.properties"), "");
+}
+
+#[test]
 fn properties_without_their_extension_are_not_misread_silently() {
     let (_server, user) = start();
 

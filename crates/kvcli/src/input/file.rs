@@ -88,7 +88,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
             }
         }
         FileFormat::Env => env(&file, &text, options, files),
-        FileFormat::Properties => java_properties::items(&file, &text, files),
+        FileFormat::Properties => java_properties::items(&file, &text, options, files),
         FileFormat::Consul | FileFormat::Wrangler => {
             Dump::List(Some(format)).items(&file, &text, &Partial::default(), files)?.collect()
         }
@@ -110,7 +110,7 @@ pub(super) fn env(file: &str, bytes: &[u8], options: FileOptions, files: &mut Fi
 
     let items = items.map_err(|failure| failure.hint("if this is a Java properties file, add --format properties"))?;
     let differs = |java: Vec<Item>| !java.iter().map(|item| &item.set).eq(items.iter().map(|item| &item.set));
-    if java_properties::items(file, bytes, &mut Files::default()).is_ok_and(differs) {
+    if java_properties::items(file, bytes, options, &mut Files::default()).is_ok_and(differs) {
         files.doubts.push(format!(
             "{file} is read as a .env file, but Java would read other values; add --format properties or --format env"
         ));

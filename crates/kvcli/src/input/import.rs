@@ -117,7 +117,7 @@ pub(crate) fn open_import(
         }
         FileFormat::Properties => {
             text.read_to_end(&mut head).map_err(read_error)?;
-            let items = java_properties::items(file, &head, files)?;
+            let items = java_properties::items(file, &head, form, files)?;
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
         }
         FileFormat::Consul | FileFormat::Wrangler => {

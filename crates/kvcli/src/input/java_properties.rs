@@ -6,8 +6,10 @@ use std::collections::HashMap;
 
 use kvd_client::Set;
 
+use super::file::FileOptions;
 use super::item::{Item, bad};
 use super::{Files, key};
+use crate::dotenv;
 use crate::escape::escape;
 use crate::exit::Failure;
 
@@ -15,7 +17,7 @@ const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 const SEPARATORS: [char; 2] = ['=', ':'];
 
 /// Returns the pairs of a file. If a key is repeated, only its last value is kept.
-pub(super) fn items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
+pub(super) fn items(file: &str, bytes: &[u8], options: FileOptions, files: &mut Files) -> Result<Vec<Item>, Failure> {
     // Java's resource bundles have the same fallback.
     let text = String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| {
         files.notes.push(format!("{file}: the file is not UTF-8, so it is read as ISO-8859-1"));
@@ -24,9 +26,11 @@ pub(super) fn items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<I
 
     let mut items = Vec::new();
     let mut positions = HashMap::new();
+    let mut merges_env_keys = false;
     for (number, line) in logical_lines(&text) {
         let location = format!("{file}:{number}");
         let (name, value) = split(&line);
+        let has_other_env_key = dotenv::split_name(&line).is_some_and(|(env_name, _)| env_name != name);
         let name = unescape(name).map_err(|reason| bad(&location, reason))?;
         let value = unescape(value).map_err(|reason| bad(&location, reason))?;
 
@@ -35,9 +39,17 @@ pub(super) fn items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<I
         if position == items.len() {
             items.push(Item { set, location: Some(location) });
         } else {
+            merges_env_keys |= has_other_env_key;
             files.notes.push(format!("{location}: this replaces an earlier value of `{}`", escape(set.key.as_bytes())));
             items[position] = Item { set, location: Some(location) };
         }
+    }
+
+    if merges_env_keys && options.format.is_none() {
+        files.doubts.push(format!(
+            "{file} is read as in Java, where a colon or a space ends a key, so some lines replace others; \
+             add --format env or --format properties"
+        ));
     }
     Ok(items)
 }
@@ -119,7 +131,7 @@ mod tests {
         #[test]
         fn any_escaped_pair_is_read(name in ".{1,8}", value: String, separator in r"( ?[=:]| ) ?(\\\n +)?") {
             let text = format!("! comment\r\n{}{separator}{}\n", escaped(&name), escaped(&value));
-            let items = items("f", text.as_bytes(), &mut Files::default()).unwrap();
+            let items = items("f", text.as_bytes(), FileOptions::default(), &mut Files::default()).unwrap();
 
             let pairs: Vec<_> = items.iter().map(|item| (item.set.key.as_bytes(), &item.set.value[..])).collect();
             prop_assert_eq!(pairs, [(name.as_bytes(), value.as_bytes())]);
@@ -128,7 +140,7 @@ mod tests {
         #[test]
         fn any_text_is_read_or_is_a_bad_file(text in r"[ad8fué=:#! \t\r\n\\]{0,24}", tail: Option<u8>) {
             let bytes = [text.as_bytes(), tail.as_slice()].concat();
-            let error = items("f", &bytes, &mut Files::default()).err().and_then(|failure| failure.error);
+            let error = items("f", &bytes, FileOptions::default(), &mut Files::default()).err().and_then(|failure| failure.error);
             prop_assert!(error.is_none_or(|error| error.to_string().starts_with("f:")));
         }
     }
