@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use kvd_testkit::{Server, TerminalSession, binary, on_terminal};
+use kvd_testkit::{Server, TerminalSession, binary, not_tested, on_terminal};
 
 /// A documented command and its expected output.
 struct Example {
@@ -95,22 +95,21 @@ fn line_matches(expected: &str, shown: &str) -> bool {
 
 #[test]
 fn readme_examples_match_the_real_output() {
-    eprint!("{}", check("README.md", 6));
+    check("README.md", 6);
 }
 
 #[test]
 fn guide_examples_match_the_real_output() {
-    eprint!("{}", check("docs/guide.md", 35));
+    check("docs/guide.md", 35);
 }
 
 #[test]
 fn rewind_recipe_matches_the_real_output() {
-    eprint!("{}", check("docs/rewind.md", 6));
+    check("docs/rewind.md", 6);
 }
 
-/// Runs the examples of a page, which must have at least `commands_min` of them. Returns a note for each skipped
-/// example.
-fn check(page: &str, commands_min: usize) -> String {
+/// Runs the examples of a page, which must have at least `commands_min` of them.
+fn check(page: &str, commands_min: usize) {
     let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(page);
     let examples = examples(&fs::read_to_string(path).unwrap());
     assert!(examples.len() >= commands_min, "{page} has too few examples: {} commands", examples.len());
@@ -121,13 +120,12 @@ fn check(page: &str, commands_min: usize) -> String {
     symlink(binary("kvcli"), directory.path().join("kvcli")).unwrap();
 
     let mut mismatches = String::new();
-    let mut skipped = String::new();
     for example in &examples {
         let Example { line, command, expected } = example;
         let required_program =
             ["curl", "redis-cli"].into_iter().find(|program| command.starts_with(&format!("{program} ")));
         if let Some(program) = required_program.filter(|program| !is_installed(program)) {
-            skipped += &format!("{page}:{line}: skipped because {program} is not installed: {command}\n");
+            not_tested(&format!("the example in {page}:{line}, because {program} is not installed"));
             continue;
         }
 
@@ -138,7 +136,6 @@ fn check(page: &str, commands_min: usize) -> String {
     }
 
     assert!(mismatches.is_empty(), "\n{mismatches}");
-    skipped
 }
 
 #[test]
