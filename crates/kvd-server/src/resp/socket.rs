@@ -63,6 +63,8 @@ struct Backlog {
     charge: Charge,
     /// Whether the delay has passed since the client last read.
     is_reading_ahead: bool,
+    /// How long the backlog has waited for memory since the client last read.
+    waited: Duration,
     /// The error for the client's further requests, once the backlog has reached a limit.
     overflow: Option<&'static str>,
 }
@@ -80,6 +82,7 @@ impl Backlog {
             replies: Output::default(),
             charge: timer.account.charge_for_backlog(),
             is_reading_ahead: false,
+            waited: Duration::ZERO,
             overflow: None,
         })
     }
@@ -144,6 +147,7 @@ impl<'s> Socket<'s> {
         let is_sent = try_write(stream, &mut backlog.replies, timer)? && try_write(stream, output, timer)?;
         if backlog.replies.len() + output.len() < unsent_bytes {
             backlog.is_reading_ahead = false;
+            backlog.waited = Duration::ZERO;
         }
 
         backlog.settle();
@@ -193,19 +197,23 @@ impl<'s> Socket<'s> {
             backlog.is_reading_ahead = true;
         }
 
-        // A backlog that cannot grow is not an error if the client reads in time.
-        let mut error = OVER_MEMORY_LIMIT;
-        let reserving = async { backlog.reserve_step(server, timer).await.map_err(|exceeded| error = exceeded) };
-        tokio::select! {
+        let started_at = Instant::now();
+        let reserved = tokio::select! {
             biased;
-            Ok(()) = reserving => {}
-            writable = async { timeout(OVERFLOW_TIMEOUT, stream.writable()).await } => {
-                return writable.unwrap_or_else(|_| {
-                    timer.note_closing(Reason::Pipeline, &format!("sends requests without reading the responses: {error}"));
-                    backlog.overflow = Some(error);
-                    Ok(())
-                });
-            }
+            reserved = timeout(OVERFLOW_TIMEOUT, backlog.reserve_step(server, timer)) => reserved,
+            writable = stream.writable() => return writable,
+        };
+        backlog.waited += started_at.elapsed();
+
+        // A backlog that cannot grow is not an error if the client reads in time. The waits of earlier steps count too, because a
+        // few steps may not have unblocked the client's send.
+        if let Err(error) = reserved.unwrap_or(Err(OVER_MEMORY_LIMIT)) {
+            let time_left = OVERFLOW_TIMEOUT.saturating_sub(backlog.waited);
+            return timeout(time_left, stream.writable()).await.unwrap_or_else(|_| {
+                timer.note_closing(Reason::Pipeline, &format!("sends requests without reading the responses: {error}"));
+                backlog.overflow = Some(error);
+                Ok(())
+            });
         }
 
         if may_defer && !output.is_empty() && backlog.replies.len() < backlog.requests.len() {
