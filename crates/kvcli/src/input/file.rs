@@ -5,14 +5,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Cursor;
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Uri};
 use kvd_client::{ItemProblem, Set};
-use kvd_rest::body::Format;
+use kvd_rest::body::{Format, decode_mset};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{self, RequestKind};
 use kvd_types::text::{self, lines};
-use kvd_types::{Command, Limits};
 use serde_json::value::RawValue;
 
 use super::dumps::Dump;
@@ -278,24 +274,7 @@ fn index(error: &ItemProblem) -> Option<usize> {
 
 /// Parses an mset request body.
 fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(format.content_type()))]);
-    let url = Uri::from_static("/v1/mset");
-    // Only the server knows its limits.
-    let limits = Limits {
-        batch_items_max: usize::MAX,
-        batch_bytes_max: usize::MAX,
-        value_bytes_max: usize::MAX,
-        ..Limits::DEFAULT
-    };
-    let mut request = request::parse(&Method::POST, &url, &headers, &limits)?;
-    let RequestKind::Batch(batch) = request.operation else {
-        unreachable!("POST /v1/mset is a batch");
-    };
-
-    match batch.command(bytes, &mut request.response_builder)?.into_owned() {
-        Command::MultiSet { sets } => Ok(sets),
-        _ => unreachable!("the batch of /v1/mset is a multi-set"),
-    }
+    Ok(decode_mset(format, bytes)?.into_iter().map(Set::into_owned).collect())
 }
 
 fn refused(location: &str, problem: &Problem, detail: &str) -> Failure {

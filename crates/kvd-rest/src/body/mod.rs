@@ -69,7 +69,7 @@ pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
     MemoryStats, OperationStats, ReloadAnswer, Restrictions, StatsAnswer, WatchStats, WhoamiAnswer, WhoamiDetails,
 };
-pub use request::{BatchRequest, encode_request};
+pub use request::{BatchRequest, decode_mset, encode_request};
 pub use transaction::{encode_begin, encode_transaction};
 pub use transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,

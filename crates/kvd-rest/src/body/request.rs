@@ -5,7 +5,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use kvd_types::{Command, Delete, Key, Limit, OnFailure, Set, Transaction};
+use kvd_types::{Command, Delete, Key, Limit, Limits, OnFailure, Set, Transaction};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
@@ -95,6 +95,17 @@ pub(crate) fn decode_request<'b>(
     bounds: Bounds,
 ) -> Result<(Command<'b>, &'static str), Problem> {
     plain::decode(verb, format, body, shared, bounds).map_or_else(|| decode_any(verb, format, body, bounds), Ok)
+}
+
+/// Decodes the body of an mset with any number of items, such as a file that a client reads.
+///
+/// Fails with 400 if the body is malformed, or 422 if it does not match the schema.
+pub fn decode_mset(format: Format, body: &[u8]) -> Result<Vec<Set<'_>>, Problem> {
+    let bounds = Bounds { items_max: usize::MAX, ..Bounds::from(&Limits::DEFAULT) };
+    match decode_request(Verb::Set, format, body, None, bounds)? {
+        (Command::MultiSet { sets }, _) => Ok(sets),
+        _ => unreachable!("the command of an mset is a multi-set"),
+    }
 }
 
 /// Decodes any batch body with the general, serde-based parser.
