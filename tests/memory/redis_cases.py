@@ -100,7 +100,7 @@ PIPELINES = """
     client setname MEMBER; client setinfo lib-name MEMBER; client kill id 999999999; client unblock 999999999
     command count; config resetstat; config set slowlog-max-len 128; latency doctor; latency latest; latency history command
     pubsub channels; pubsub shardchannels; pubsub numpat; unsubscribe a; punsubscribe a; sunsubscribe a
-    slowlog len; slowlog reset; script flush; function flush; function stats
+    slowlog len; slowlog reset; script flush; function stats
 """
 
 # Each of these commands needs a certain state or mode, and is as useful for this test if it fails.
@@ -149,6 +149,8 @@ REDIS_CASES = [
     *table("result", LARGE_INTERMEDIATE_RESULTS),
     *table("pipeline", PIPELINES, clients=250, depth=400),
     *table("pipeline", FALLIBLE_PIPELINES, clients=100, depth=100, errors="ERR|WRONGPASS|NOTBUSY|BUSYGROUP"),
+    # A cluster replicates these changes one at a time, and finishes them after their clients have left.
+    *table("pipeline", "function flush", clients=100, depth=10),
     *table("pipeline", LONG_REPLY_PIPELINES, clients=100, depth=20),
     *table("pipeline", ";".join(f"{name} help" for name in CONTAINERS.split()), clients=100, depth=100, errors="ERR unknown"),
     *table("result", "rename @zset @new; renamenx @zset @new", errors="ERR no such key"),
