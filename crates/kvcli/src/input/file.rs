@@ -12,7 +12,7 @@ use kvd_types::text::{self, lines};
 use serde_json::value::RawValue;
 
 use super::dumps::Dump;
-use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
+use super::item::{FileOptions, Item, Items, Text, bad, format_by_name, is_comment};
 use super::json::{check_syntax, one_value};
 use super::omitted::Partial;
 use super::properties::Properties;
@@ -24,14 +24,6 @@ use crate::header;
 
 const READ_AS_PRINTED: &str =
     "quotes and backslashes are read as `kvcli get` prints them; use --format csv for a file from a spreadsheet";
-
-/// The command-line options that control how a file is parsed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FileOptions {
-    pub(crate) format: Option<FileFormat>,
-    /// Whether to treat the first CSV line as data even if it looks like a header.
-    pub(crate) no_header: bool,
-}
 
 /// Reads all pairs of a file.
 pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Result<Vec<Item>, Failure> {

@@ -10,8 +10,8 @@ use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
 
 use super::dumps::Dump;
-use super::file::{FileOptions, env, line_parser, ndjson, object};
-use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
+use super::file::{env, line_parser, ndjson, object};
+use super::item::{FileOptions, Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::json::check_syntax;
 use super::omitted::{Partial, SkippedCounts};
 use super::{Files, detect, java_properties, rdb, shell_quote};

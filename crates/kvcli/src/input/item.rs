@@ -11,6 +11,14 @@ use kvd_types::{Command, Key, Ttl};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
+/// The command-line options that control how a file is parsed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FileOptions {
+    pub(crate) format: Option<FileFormat>,
+    /// Whether to treat the first CSV line as data even if it looks like a header.
+    pub(crate) no_header: bool,
+}
+
 /// A key-value pair, with its position if it was read from a file.
 #[derive(Debug)]
 pub(super) struct Item {

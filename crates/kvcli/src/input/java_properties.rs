@@ -6,8 +6,7 @@ use std::collections::HashMap;
 
 use kvd_client::Set;
 
-use super::file::FileOptions;
-use super::item::{Item, bad};
+use super::item::{FileOptions, Item, bad};
 use super::{Files, key};
 use crate::dotenv;
 use crate::escape::escape;

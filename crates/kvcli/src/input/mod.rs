@@ -37,9 +37,8 @@ use kvd_client::Key;
 use kvd_types::text;
 
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
-pub(crate) use file::FileOptions;
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
-pub(crate) use item::{Record, Records, format_by_name};
+pub(crate) use item::{FileOptions, Record, Records, format_by_name};
 pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment, prefix_expiry};

@@ -8,8 +8,8 @@ use std::path::Path;
 use kvd_client::{Condition, ContentType, Key, Revision, Set};
 use kvd_types::Ttl;
 
-use super::file::{self, FileOptions};
-use super::item::Item;
+use super::file;
+use super::item::{FileOptions, Item};
 use super::{Files, base64, commas, key, name, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
