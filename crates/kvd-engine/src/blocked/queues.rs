@@ -4,7 +4,6 @@
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeBounds;
 
 use kvd_types::{Key, Kind};
 
@@ -16,8 +15,8 @@ type Queue = BTreeSet<u64>;
 /// The name of a stream's consumer group, or `None` for all other clients.
 type Group = Option<Vec<u8>>;
 
-/// The queues for each kind of collection and key.
-type ByKey<'k> = BTreeMap<(u8, Key<'k>), BTreeMap<Group, Queue>>;
+/// The queue for each kind of collection, key and group. The map is flat, because a map for each key would triple its memory.
+type ByKey<'k> = BTreeMap<(u8, Key<'k>, Group), Queue>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queues {
@@ -47,8 +46,7 @@ impl Queues {
 
         let mut is_woken = only_reads(kind, &group);
         for key in &keys {
-            let queues = self.by_key.entry((kind as u8, key.clone())).or_default();
-            let queue = queues.entry(group.clone()).or_default();
+            let queue = self.by_key.entry((kind as u8, key.clone(), group.clone())).or_default();
             is_woken |= queue.is_empty();
             queue.insert(self.last_id);
         }
@@ -59,22 +57,24 @@ impl Queues {
 
     pub(super) fn wake(&mut self, key: &Key<'_>, wakeup: &Wakeup) -> Vec<u64> {
         match wakeup {
-            Wakeup::Kind(kind) => self.wake_queues(key, *kind, ..),
-            Wakeup::Group(name) => {
-                let group = Some(name.clone());
-                self.wake_queues(key, Kind::Stream, &group..=&group)
-            }
+            Wakeup::Kind(kind) => self.wake_queues(key, *kind, None),
+            Wakeup::Group(name) => self.wake_queues(key, Kind::Stream, Some(name.clone())),
         }
     }
 
-    fn wake_queues(&mut self, key: &Key<'_>, kind: Kind, groups: impl RangeBounds<Group>) -> Vec<u64> {
+    /// Wakes the key's queue for `only_group`, or all its queues if that is `None`.
+    fn wake_queues(&mut self, key: &Key<'_>, kind: Kind, only_group: Group) -> Vec<u64> {
         let by_key: &ByKey<'_> = &self.by_key;
-        let Some(queues) = by_key.get(&(kind as u8, key.borrow())) else { return Vec::new() };
+        let first = (kind as u8, key.borrow(), only_group);
+        let (wanted_kind, wanted_key, only_group) = &first;
+        let queues = by_key.range(&first..).take_while(|((kind, key, group), _)| {
+            kind == wanted_kind && key == wanted_key && (only_group.is_none() || group == only_group)
+        });
 
         let mut wake =
             |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
         let mut woken = Vec::new();
-        for (group, queue) in queues.range(groups) {
+        for ((_, _, group), queue) in queues {
             let count = if only_reads(kind, group) { queue.len() } else { 1 };
             woken.extend(queue.iter().copied().take(count).filter(&mut wake));
         }
@@ -91,7 +91,7 @@ impl Queues {
     pub(super) fn are_contested<'k>(&self, mut keys: impl Iterator<Item = &'k Key<'k>>, kind: Kind) -> bool {
         let by_key: &ByKey<'k> = &self.by_key;
         let is_any_awake = keys.try_fold(false, |is_any_awake, key| {
-            let queue = by_key.get(&(kind as u8, key.borrow()))?.get(&None)?;
+            let queue = by_key.get(&(kind as u8, key.borrow(), None))?;
             let first = self.clients.get(queue.first()?)?;
             Some(is_any_awake || first.is_woken || first.has_turn)
         });
@@ -125,18 +125,14 @@ impl Queues {
         if !may_leave_members || only_reads(kind, &group) {
             return Some((kind, Vec::new()));
         }
-        Some((kind, keys.iter().flat_map(|key| self.wake_queues(key, kind, &group..=&group)).collect()))
+        Some((kind, keys.iter().flat_map(|key| self.wake_queues(key, kind, group.clone())).collect()))
     }
 
     fn remove(&mut self, id: u64) -> Option<Client> {
         let client = self.clients.remove(&id)?;
         for key in &client.keys {
-            let name = (client.kind as u8, key.clone());
-            let Some(queues) = self.by_key.get_mut(&name) else { continue };
-            if queues.get_mut(&client.group).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
-                queues.remove(&client.group);
-            }
-            if queues.is_empty() {
+            let name = (client.kind as u8, key.clone(), client.group.clone());
+            if self.by_key.get_mut(&name).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
                 self.by_key.remove(&name);
             }
         }

@@ -25,7 +25,8 @@ use crate::resp::session::blocked::{Blocked, MovableRequest};
 /// The error for a client that was waiting when the store became read-only.
 const NOW_READ_ONLY: &str = "UNBLOCKED force unblock from blocking operation, the store has become read-only";
 
-/// The memory of a waiting client for each of its keys, and the number of copies of the key's name.
+/// The memory of a waiting client for each of its keys, and the number of copies of the key's name. They cover the queues and
+/// an attempt that runs while the client is in them.
 const QUEUED_KEY_BYTES: usize = 1_100;
 const QUEUED_KEY_COPIES: usize = 5;
 
