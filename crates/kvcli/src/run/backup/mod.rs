@@ -35,8 +35,9 @@ pub(super) fn run(
         return Ok(Exit::Ok);
     }
     if matches!(global.db, Some(Selection::One(_))) {
-        return Err(Failure::usage("a backup always covers all databases")
-            .hint("omit --db, or use `kvcli export` and `kvcli import` for a single database"));
+        let advice = "omit --db to act on all databases; for a single one, use `kvcli export`, `kvcli import` or \
+            `kvcli backup restore --prefix`";
+        return Err(Failure::usage("a backup always covers all databases").hint(advice));
     }
 
     match command {

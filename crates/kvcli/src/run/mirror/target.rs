@@ -24,7 +24,7 @@ use crate::run::upload::{PAUSE_MAX, trailer};
 const CUTOVER_SUFFIX: &str = "-cutover";
 const REASON: &str = "it is the target of a mirror, which `kvcli mirror cutover` ends";
 const START_AGAIN: &str = "use an empty target; to empty this one, run `kvcli access read-write`, and then \
-    `kvcli delete --all` for each database";
+    `kvcli delete --all` for each database, both with the target's address in --url";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -305,7 +305,7 @@ impl Target {
             )),
             _ if access.is_read_only => Err(Stopped::conflict(
                 "the target is read-only",
-                "if that no longer applies, run `kvcli access read-write`",
+                "if that no longer applies, run `kvcli access read-write` with the target's address in --url",
             )),
             _ => Ok(()),
         }
@@ -325,7 +325,7 @@ impl Target {
         if self.client.libraries().await?.is_some_and(|libraries| !libraries.is_empty()) {
             return Err(Stopped::conflict(
                 "the target is not empty: it has function libraries",
-                "check --to, or delete the libraries there with `kvcli redis FUNCTION FLUSH`",
+                "check --to, or delete the libraries with `kvcli --url TARGET redis FUNCTION FLUSH`",
             ));
         }
         Ok(())
