@@ -17,10 +17,11 @@ PROFDATA ?= $(PGO)/kvd.profdata
 # llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
 LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata)),$(call program,llvm-profdata))
 
-# Records the profile with an instrumented kvd.
+# Records the profile with an instrumented kvd. Instrumentation keeps unused functions, and some of those in nix need versioned
+# symbols that the static C library lacks, so this binary is dynamic.
 profile: kvd-bench
 	$(LLVM_PROFDATA) --version >/dev/null
-	bash dist/build.sh $(TRIPLE) static kvd -Cprofile-generate=$(PGO)/counts
+	bash dist/build.sh $(TRIPLE) dynamic kvd -Cprofile-generate=$(PGO)/counts
 	rm -rf $(PGO)
 	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
 	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
