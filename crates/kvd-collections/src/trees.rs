@@ -15,7 +15,7 @@ pub(crate) struct Trees {
     pub(crate) index: Tree,
     /// A hash's expiry times by name.
     pub(crate) expiries: Tree,
-    /// The result of [`Contents::len`] unless the members are packed. Storing it here saves reading the roots.
+    /// The result of `Contents::len` unless the members are packed. Storing it here saves reading the roots.
     pub(crate) len: usize,
     /// The change in the size of the nodes that a draft has not reported to the account yet.
     pub(crate) uncounted_bytes: isize,

@@ -1,6 +1,6 @@
 //! Recognizes commas that separate two keys or pairs, but were probably meant as part of one key or value.
 //!
-//! [`syntax`](crate::syntax) rejects some such arguments. Scripts may rely on the remaining ones, so they cause only a warning.
+//! [`syntax`] rejects some such arguments. Scripts may rely on the remaining ones, so they cause only a warning.
 //! The rules apply to the text as it was typed, and the warnings omit values, which may be secrets.
 
 use super::name;

@@ -71,7 +71,7 @@ pub(crate) struct Sequencer {
     /// Whether the store is a follower that only accepts commits through [`Engine::apply`](crate::Engine::apply).
     /// Written under the sequencer lock.
     follows: AtomicBool,
-    /// Whether the store's own commits fail with [`Error::NotLeader`](kvd_types::Error::NotLeader). Written under the sequencer
+    /// Whether the store's own commits fail with [`Error::NotLeader`]. Written under the sequencer
     /// lock.
     refuses_commits: AtomicBool,
     /// The leadership epoch: the number of times that commits were discarded. Written under the sequencer lock.
