@@ -56,10 +56,15 @@ fn a_lost_lock_stops_all_processes_and_leaves_the_next_holder_alone() {
     let text =
         user.run(&format!("{AWAIT}; kvcli lock job --ttl 4s -- {command} & await pid; kvcli set job=next; wait $!"), 5);
 
-    assert!(text.contains("lost the lock `job` and stopped the command"), "{text}");
+    assert!(text.contains("lost the lock `job`"), "{text}");
     assert_eq!(user.ok("kvcli get job"), "next");
+
+    // Only Linux lets kvcli adopt the orphan. Elsewhere, the killed orphan exists until the system's first process reaps it.
     if kvd_platform::IS_LINUX {
+        assert!(text.contains("lost the lock `job` and stopped the command"), "{text}");
         user.run("kill -0 $(cat pid)", 1);
+    } else {
+        user.ok("for _ in $(seq 300); do kill -0 $(cat pid) 2>/dev/null || exit 0; sleep 0.1; done; exit 1");
     }
 }
 
