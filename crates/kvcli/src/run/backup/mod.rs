@@ -35,8 +35,8 @@ pub(super) fn run(
         return Ok(Exit::Ok);
     }
     if matches!(global.db, Some(Selection::One(_))) {
-        let advice = "omit --db to act on all databases; for a single one, use `kvcli export`, `kvcli import` or \
-            `kvcli backup restore --prefix`";
+        let advice = "omit --db to act on all databases; for a single database, use `kvcli export` and \
+            `kvcli import`, or restore some of its keys with --prefix";
         return Err(Failure::usage("a backup always covers all databases").hint(advice));
     }
 

@@ -231,7 +231,9 @@ async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> 
             Exit::Conflict,
             anyhow!("the mirror has not completed a copy, so the target lacks keys"),
         )
-        .hint("restore a backup instead; to use the incomplete copy anyway, run `kvcli access read-write` on it"));
+        .hint(
+            "restore a backup instead; to use the incomplete copy anyway, run `kvcli --url TARGET access read-write`",
+        ));
     }
 
     if state.phase != Phase::Final {

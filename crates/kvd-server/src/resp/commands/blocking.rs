@@ -235,7 +235,9 @@ async fn attempt_in_order(
 async fn reserve_queues(session: &mut Session<'_>, blocking: &BlockingCommand<'_>) -> Result<(), RespError> {
     let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
     let charged_keys = operation.keys.iter().skip(UNCHARGED_KEYS);
-    let bytes: usize = charged_keys.map(|operand| QUEUED_KEY_BYTES + QUEUED_KEY_COPIES * operand.key.len()).sum();
+    // Each queue has a copy of the name of its consumer group.
+    let queue_bytes = QUEUED_KEY_BYTES + blocking.group.as_ref().map_or(0, Vec::len);
+    let bytes: usize = charged_keys.map(|operand| queue_bytes + QUEUED_KEY_COPIES * operand.key.len()).sum();
     let Some(memory) = session.memory.as_ref().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
 
     let reserved = session.reserve_values(memory.values.bytes().max(bytes)).await;
