@@ -40,11 +40,14 @@ class Load:
         self.shape = dataset.shape
         self.budget = budget
         self.replies_per_request = len(case.commands)
-        self.has_long_replies = (
+
+        has_long_replies = (
             dataset.kind == "string"
             and self.shape.size >= LONG_STRING_BYTES
             and case.commands[0] in ("GET", "GETDEL", "GETEX", "GETSET", "MGET")
         )
+        # A payload of DUMP can contain line breaks, so counting lines would not find its end.
+        self.parses_replies = has_long_replies or case.commands[0] == "DUMP"
 
     def pipelines(self) -> Iterator[tuple[int, bytes]]:
         """Returns the number of requests in each pipeline, and their bytes."""
@@ -115,7 +118,7 @@ class Load:
         return requests
 
     def receive(self, connection: Connection, requests: int) -> None:
-        if not self.has_long_replies:
+        if not self.parses_replies:
             connection.skip(requests * self.replies_per_request, ERROR if self.case.allows_empty else ERROR_OR_EMPTY)
         elif not all(connection.receive_result() for _ in range(requests)):
             raise Failure("expected a value, found a null")
