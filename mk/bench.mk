@@ -4,7 +4,7 @@
 	bench-instructions bench-eviction bench-backups bench-mirror bench-failover bench-cluster bench-partitions bench-isolation \
 	bench-unpipelined bench-chart kvd-bench
 
-bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
+bench: ## Compare the engine with other maps; takes a minute, 1 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
 
 budgets: build ## Check the sizes of kvd and kvcli, and the start time of kvcli; needs a quiet machine
