@@ -16,8 +16,11 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 /// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
 /// Returns a warning for each overridden option. `words` excludes the program's name.
 pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<String>, clap::Error> {
-    let has_one_side = !words.iter().take(names.len()).any(|word| word.as_encoded_bytes().starts_with(b"-"));
-    if has_one_side {
+    // Parsing again takes a fifth of a short command's time, so it is skipped unless both sides can have an option.
+    let is_option = |word: &&OsString| word.as_encoded_bytes().starts_with(b"-");
+    let has_one_side = !words.iter().take(names.len()).any(|word| is_option(&word));
+    let has_one_option = words.iter().filter(is_option).count() == 1;
+    if has_one_side || has_one_option {
         return Ok(Vec::new());
     }
 
