@@ -27,8 +27,7 @@ upgrade() {
 }
 
 current=${BIN_DIR:-$target/quick}
-# kvd-trials needs a kvd in its own directory.
-[[ -n ${BIN_DIR:-} && -n ${TRIALS:-} ]] || cargo build --profile quick --locked -p kvd -p kvcli
+[[ -n ${BIN_DIR:-} ]] || cargo build --profile quick --locked -p kvd -p kvcli
 [[ -n ${TRIALS:-} ]] || cargo build --profile quick --locked -p kvd-trials
 
 if [[ $only != chain ]]; then

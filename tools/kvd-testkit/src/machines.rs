@@ -14,7 +14,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 
 use crate::mount::not_tested;
-use crate::server::binary;
+use crate::server::find_binary;
 
 /// The environment variable that marks a process as running inside the test network.
 const INSIDE: &str = "KVD_TEST_NETWORK";
@@ -196,8 +196,9 @@ impl Machine {
         command.args(["--target", &self.keeper.id().to_string(), "--net", "--mount"]);
         command.arg(format!("--pid={process}/ns/pid_for_children"));
         command.args(["bash", "-e", "-c", &format!("cd\n{script}")]).stdin(Stdio::null()).env_clear();
-        let binaries = binary("kvd").parent().map(Path::to_owned).expect("a file is in a directory");
-        let path = format!("{}:{}:/usr/sbin:/usr/bin:/sbin:/bin", binaries.display(), self.all.display());
+        // A program that tests prebuilt binaries has no kvd beside it.
+        let binaries = find_binary("kvd").and_then(|kvd| Some(format!("{}:", kvd.parent()?.display())));
+        let path = format!("{}{}:/usr/sbin:/usr/bin:/sbin:/bin", binaries.unwrap_or_default(), self.all.display());
         command.env("PATH", path).env("HOME", HOME).env("KVD_TEST_MACHINES", &self.all);
         command
     }

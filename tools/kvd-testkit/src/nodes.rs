@@ -40,9 +40,7 @@ impl Nodes {
 
     /// Starts a partitioned cluster with extra `kvd serve` flags and waits until all replicas are placed.
     pub fn start_with(partitions: u16, nodes: usize, args: &[&str]) -> Nodes {
-        let started = Nodes::init(Some(partitions), nodes, args);
-        started.settle();
-        started
+        Nodes::launched(Some(partitions), nodes, Launch::with(args))
     }
 
     /// Starts a cluster without partitions.
@@ -52,11 +50,11 @@ impl Nodes {
 
     /// Starts a cluster without partitions, with extra `kvd serve` flags.
     pub fn unpartitioned_with(members: usize, args: &[&str]) -> Nodes {
-        Nodes::init(None, members, args)
+        Nodes::launched(None, members, Launch::with(args))
     }
 
-    fn init(partitions: Option<u16>, nodes: usize, args: &[&str]) -> Nodes {
-        let mut launch = Launch::with(args);
+    /// Starts a cluster with these launch options. With partitions, waits until all replicas are placed.
+    pub fn launched(partitions: Option<u16>, nodes: usize, mut launch: Launch) -> Nodes {
         if nodes > 1 {
             launch.env.push(("KVD_CLUSTER__ELECTION_TIMEOUT".to_owned(), ELECTION_TIMEOUT.to_owned()));
         }
@@ -76,6 +74,9 @@ impl Nodes {
 
         for _ in 1..nodes {
             started.add();
+        }
+        if partitions.is_some() {
+            started.settle();
         }
         started
     }

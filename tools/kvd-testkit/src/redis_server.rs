@@ -92,6 +92,10 @@ impl RedisServer {
         kill_process(Pid::from_child(&self.child), signal).expect("the server is running");
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }

@@ -40,6 +40,8 @@ pub struct Launch {
     pub env: Vec<(String, String)>,
     /// A wrapper command, such as `nsenter`, that runs the server.
     pub under: Vec<String>,
+    /// The directory of the binaries, if they are not those of the workspace.
+    pub bin_dir: Option<PathBuf>,
 }
 
 impl Launch {
@@ -49,7 +51,7 @@ impl Launch {
 
     /// Returns a command that runs a workspace binary with this wrapper and environment, but without `args`.
     pub fn command(&self, name: &str) -> Command {
-        let binary = binary(name);
+        let binary = self.bin_dir.as_ref().map_or_else(|| binary(name), |dir| dir.join(name));
         let mut command = match &self.under[..] {
             [] => Command::new(binary),
             [program, args @ ..] => {
@@ -207,12 +209,19 @@ impl Drop for Server {
 /// Returns the path of a workspace binary. Panics if it is missing, which can happen because cargo builds only the
 /// binaries of the crate under test.
 pub fn binary(name: &str) -> PathBuf {
-    let test = env::current_exe().expect("the running test is a file");
-    // The test is target/debug/deps/test-0123, and the binary is target/debug/kvd.
-    let found = test.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.unwrap_or_else(|| {
-        panic!("cannot find `{name}` near {}: build it with `cargo build -p {name}`", test.display())
+    find_binary(name).unwrap_or_else(|| {
+        panic!("cannot find `{name}` near {}: build it with `cargo build -p {name}`", running_test().display())
     })
+}
+
+/// Returns the path of a workspace binary, or `None` if it has not been built.
+pub(crate) fn find_binary(name: &str) -> Option<PathBuf> {
+    // The test is target/debug/deps/test-0123, and the binary is target/debug/kvd.
+    running_test().ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file())
+}
+
+fn running_test() -> PathBuf {
+    env::current_exe().expect("the running test is a file")
 }
 
 /// Waits for a process to exit. Panics after one minute.
