@@ -20,6 +20,7 @@ bench-list:
 	@echo 'Timings need a quiet machine. These variables apply where a benchmark has such a choice:'
 	@echo '  BIN_DIR=DIR      Measure the kvd and kvcli in DIR, instead of building them'
 	@echo '  KVD_BENCH=FILE   Use this load generator, instead of building it'
+	@echo '  TRIALS=FILE      Use this kvd-trials, instead of building it'
 	@echo '  BASELINE=DIR     Compare with the earlier kvd in DIR'
 	@echo '  RELEASE=DIR      Also run the application mixes on the profile-guided kvd in DIR'
 	@echo '  PEERS=DIR        Add the builds in DIR/*/bin; the newest Valkey and Redis are used'
@@ -89,9 +90,23 @@ bench-failover: has-unshare has-ip has-nft $(RELEASE_BUILD) #: Compare lost writ
 # kvd-trials needs these programs for its simulated machines, and for the comparison with etcd.
 bench_trial_programs := has-ip has-nft has-vde_switch has-wirefilter has-etcd
 
-bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with one of etcd (ONLY=figures), and measure pools that reach followers (ONLY=pools, BASELINE=DIR); takes 18 minutes
-	$(if $(filter pools,$(ONLY)),,$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(RELEASE_BIN) $(ARGS))
-	$(if $(filter figures,$(ONLY)),,$(CARGO) run --release --locked -p kvd-trials -- pools --bin-dir $(RELEASE_BIN) $(addprefix --baseline=,$(BASELINE)))
+# $(call bench_trial,PART) is the command that runs a part of kvd-trials. TRIALS names a prebuilt program.
+bench_trial = $(if $(filter file,$(origin TRIALS)),$(CARGO) run --release --locked -p kvd-trials --,$(TRIALS)) $1 --bin-dir $(RELEASE_BIN)
+
+bench_cluster_names := figures pools round-trips cpu
+bench_cluster_parts = $(or $(bench_parts),$(bench_cluster_names))
+# $(call bench_cluster,PART,OPTIONS) runs a part if it is selected. The parts have different options, so ARGS needs ONLY.
+bench_cluster = $(if $(filter $1,$(bench_cluster_parts)),$(call bench_trial,$1) $(bench_rounds) $2 $(ARGS))
+bench_cluster_baseline = $(addprefix --baseline=,$(BASELINE))
+bench_cluster_output = $(if $(ROUNDS)$(ARGS),,--out bench/results/cluster.json)
+bench_cluster_valkey = $(if $(filter cpu,$(bench_cluster_parts)),VALKEY_SERVER=$(call program,valkey-server))
+
+bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with etcd (ONLY=figures,round-trips), Valkey (ONLY=cpu) and BASELINE (also ONLY=pools); takes 28 minutes
+	$(if $(filter-out $(bench_cluster_names),$(bench_parts)),$(error expected ONLY to name some of "$(bench_cluster_names)", found "$(ONLY)"))
+	$(call bench_cluster,figures)
+	$(call bench_cluster,pools,$(bench_cluster_baseline))
+	$(call bench_cluster,round-trips,$(bench_cluster_baseline) $(bench_cluster_output))
+	$(bench_cluster_valkey) $(call bench_cluster,cpu,$(bench_cluster_baseline) $(bench_cluster_output))
 
 # kvd-trials runs these parts of bench-partitions. `costs` is all of bench/partitions.py, and any other name is a part of it.
 # ARGS is meant for that script, so it selects only `costs` by default.
@@ -102,7 +117,7 @@ bench_cost_options = $(if $(filter costs,$(bench_cost_parts)),$(if $(ROUNDS)$(AR
 
 bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_BUILD) #: Compare partitions with one group and Valkey (ONLY=costs), and measure 1 to 12 nodes (ONLY=throughput,capacity,move,empty,across); takes 20 minutes and 8 GiB
 	$(if $(bench_cost_parts),$(call benchmark,partitions) $(bench_peers) $(bench_rounds) $(bench_cost_options))
-	$(if $(bench_trial_parts),$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(RELEASE_BIN) --out bench/results/partitions.json $(addprefix --only=,$(bench_trial_parts)))
+	$(if $(bench_trial_parts),$(call bench_trial,partitions) --out bench/results/partitions.json $(addprefix --only=,$(bench_trial_parts)))
 
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes

@@ -45,20 +45,21 @@ pub(crate) const VALUE_BYTES: usize = 100;
 
 /// Starts a cluster of each system from its directory of binaries, on its own machines, and sets `keys` keys in it.
 pub(crate) fn start_clusters(lab: &mut Lab, clusters: &[(System, &Path)], keys: u64) -> anyhow::Result<Vec<Group>> {
-    for _ in 0..clusters.len() * MEMBERS {
-        lab.add();
-    }
+    let start = |&(system, bin_dir): &(System, &Path)| {
+        let group = Group { lab: lab.split_off(MEMBERS), system, setup: Setup::of(bin_dir) };
+        start_and_fill(&group, keys).map(|()| group)
+    };
+    clusters.iter().map(start).collect()
+}
 
-    let mut groups = Vec::new();
-    for &(system, bin_dir) in clusters {
-        let machines = lab.machines.drain(..MEMBERS).collect();
-        let group = Group { lab: lab.with(machines), system, setup: Setup::of(bin_dir) };
-        system.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
-        group.settle().map_err(anyhow::Error::msg)?;
-        load::fill(system, &group.addresses(), keys, VALUE_BYTES);
-        groups.push(group);
-    }
-    Ok(groups)
+/// Creates the cluster on a group's machines, and sets `keys` keys in it.
+pub(crate) fn start_and_fill(group: &Group, keys: u64) -> anyhow::Result<()> {
+    group.system.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
+    group.settle().map_err(anyhow::Error::msg)?;
+
+    let members = Vec::from_iter(group.addresses().into_iter().map(|machine| group.system.client_address(machine)));
+    load::fill(group.system, &members, keys, VALUE_BYTES);
+    Ok(())
 }
 
 /// Runs the benchmarks and prints Markdown tables. Only one cluster is under load at a time.
@@ -133,7 +134,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 
 fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seconds: u64) -> Load {
     let keys = Vec::from_iter(0..KEYS);
-    let clients = load::spread(members, clients, &keys);
+    let clients = load::spread(group.system, members, clients, &keys);
     let (load, ()) = load::during(
         |ended| load::run(group.system, &clients, work, VALUE_BYTES, None, ended),
         || pass(Duration::from_secs(seconds)),
@@ -186,7 +187,7 @@ fn writes_during_follower_outage(group: &Group) -> Vec<(&'static str, Load)> {
     let follower = (0..MEMBERS).find(|at| *at != leader).expect("there are others");
     let members = addresses_except(group, follower);
     let keys = Vec::from_iter(0..50 * KEYS);
-    let clients = load::spread(&members, 16, &keys);
+    let clients = load::spread(System::Kvd, &members, 16, &keys);
 
     let phase = |work: &dyn Fn()| {
         let observe = || {

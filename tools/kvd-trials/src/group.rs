@@ -132,24 +132,7 @@ impl Group {
             return Ok(benchmark());
         }
 
-        let client = self.client(0);
-        let before = self.total_revision(&client)?;
-        let result = benchmark();
-
-        let has_advanced = || {
-            let revision = self.total_revision(&client).map_err(|error| error.to_string())?;
-            if revision > before { Ok(()) } else { Err(format!("expected commits, found revision {revision} again")) }
-        };
-        until(REPORTED, has_advanced).map_err(anyhow::Error::msg)?;
-        Ok(result)
-    }
-
-    /// Returns the store's revision, or the sum of the partitions' revisions, because a short load may not reach them all.
-    fn total_revision(&self, client: &blocking::Client) -> anyhow::Result<u64> {
-        if self.setup.partitions.is_none() {
-            return Ok(client.stats()?.revision);
-        }
-        Ok(client.partitions()?.partitions.iter().map(|partition| partition.revision).sum())
+        expect_commits(&self.client(0), self.setup.partitions.is_some(), benchmark)
     }
 
     /// Returns the name that messages and log files use for a member.
@@ -173,4 +156,29 @@ impl Group {
     pub(crate) fn partition_count(&self) -> usize {
         self.setup.partitions.map_or(1, |partitions| partitions.count().into())
     }
+}
+
+/// Runs a benchmark, and fails unless the revision of a kvd cluster advances meanwhile.
+pub(crate) fn expect_commits<T>(
+    client: &blocking::Client,
+    has_partitions: bool,
+    benchmark: impl FnOnce() -> T,
+) -> anyhow::Result<T> {
+    let before = total_revision(client, has_partitions)?;
+    let result = benchmark();
+
+    let has_advanced = || {
+        let revision = total_revision(client, has_partitions).map_err(|error| error.to_string())?;
+        if revision > before { Ok(()) } else { Err(format!("expected commits, found revision {revision} again")) }
+    };
+    until(REPORTED, has_advanced).map_err(anyhow::Error::msg)?;
+    Ok(result)
+}
+
+/// Returns the store's revision, or the sum of the partitions' revisions, because a short load may not reach them all.
+fn total_revision(client: &blocking::Client, has_partitions: bool) -> anyhow::Result<u64> {
+    if !has_partitions {
+        return Ok(client.stats()?.revision);
+    }
+    Ok(client.partitions()?.partitions.iter().map(|partition| partition.revision).sum())
 }

@@ -22,6 +22,8 @@ pub(crate) struct Lab {
     pub(crate) network: Arc<Network>,
     library: Arc<Faults>,
     pub(crate) machines: Vec<Machine>,
+    /// The number of machines that were added, including those that have moved to another lab.
+    added: u8,
     /// Whether the machines use the real disk, as benchmarks require, instead of a tmpfs.
     is_on_disk: bool,
     /// The CPU limit of each machine, in percent of a core.
@@ -64,6 +66,7 @@ impl Lab {
             network: Arc::new(network),
             library: Arc::new(Faults::build()),
             machines: Vec::new(),
+            added: 0,
             is_on_disk: false,
             percent: None,
             id: rand::random(),
@@ -76,8 +79,14 @@ impl Lab {
         Lab { is_on_disk: true, percent, ..Lab::new(network) }
     }
 
-    /// Returns a lab with these machines on the same network.
-    pub(crate) fn with(&self, machines: Vec<Machine>) -> Lab {
+    /// Returns a lab with this many new machines on the same network.
+    pub(crate) fn split_off(&mut self, count: usize) -> Lab {
+        let first = self.machines.len();
+        for _ in 0..count {
+            self.add();
+        }
+
+        let machines = self.machines.split_off(first);
         Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, logs: None, ..*self }
     }
 
@@ -113,8 +122,8 @@ impl Lab {
     }
 
     pub(crate) fn add(&mut self) {
-        let number = self.machines.len() as u8 + 1;
-        let machine = self.network.machine(number);
+        self.added += 1;
+        let machine = self.network.machine(self.added);
         let disk =
             if self.is_on_disk { "true".to_owned() } else { format!("mount -t tmpfs -o size={DISK} tmpfs /var/lib") };
         machine.run(&format!(

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::lab::Lab;
 
 /// How many round trips are measured.
-const PINGS: usize = 5;
+const PINGS: usize = 21;
 
 /// How much data is sent to measure the rate.
 const RATE_BYTES: u64 = 32 << 20;
@@ -49,18 +49,8 @@ impl Lab {
 
     /// Measures the median round trip between the first two machines.
     pub(crate) fn measure_rtt(&self) -> io::Result<Duration> {
-        let (mut near, mut far) = self.connect()?;
-        let mut ping = || {
-            let start = Instant::now();
-            near.write_all(&[0])?;
-            far.read_exact(&mut [0])?;
-            far.write_all(&[0])?;
-            near.read_exact(&mut [0]).map(|()| start.elapsed())
-        };
-
-        let mut times = (0..PINGS).map(|_| ping()).collect::<io::Result<Vec<_>>>()?;
-        times.sort();
-        Ok(times[PINGS / 2])
+        let (near, far) = self.connect()?;
+        median_rtt(near, far)
     }
 
     /// Measures the rate of one TCP connection between the first two machines, in Mbit/s.
@@ -89,4 +79,19 @@ impl Lab {
         }
         Ok((near, far))
     }
+}
+
+/// Measures the median round trip between the two ends of a connection.
+pub(crate) fn median_rtt(mut near: TcpStream, mut far: TcpStream) -> io::Result<Duration> {
+    let mut ping = || {
+        let start = Instant::now();
+        near.write_all(&[0])?;
+        far.read_exact(&mut [0])?;
+        far.write_all(&[0])?;
+        near.read_exact(&mut [0]).map(|()| start.elapsed())
+    };
+
+    let mut times = (0..PINGS).map(|_| ping()).collect::<io::Result<Vec<_>>>()?;
+    times.sort();
+    Ok(times[PINGS / 2])
 }

@@ -22,6 +22,8 @@ use crate::time::wait;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     Write,
+    /// A write, pipelined with a WAIT for one replica.
+    WriteAndWait,
     /// A linearizable read.
     Read,
     /// A linearizable read on a connection that has written once.
@@ -59,7 +61,7 @@ impl Work {
     }
 }
 
-fn is_over(ended: &AtomicBool) -> bool {
+pub(crate) fn is_over(ended: &AtomicBool) -> bool {
     ended.load(Ordering::Relaxed) // Relaxed ordering is sufficient, because the stop flag guards no other data.
 }
 
@@ -77,13 +79,14 @@ pub(crate) fn during<L: Send, T>(clients: impl FnOnce(&AtomicBool) -> L + Send, 
 /// The member and the key numbers that one client uses. A multi-key request takes consecutive entries of `keys`.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
-    pub(crate) member: Ipv4Addr,
+    /// The member's address for RESP or gRPC.
+    pub(crate) member: SocketAddr,
     pub(crate) keys: &'a [u64],
 }
 
 /// Distributes the clients evenly over the members. Each client uses all keys.
-pub(crate) fn spread<'a>(members: &[Ipv4Addr], clients: usize, keys: &'a [u64]) -> Vec<Target<'a>> {
-    members.iter().cycle().take(clients).map(|member| Target { member: *member, keys }).collect()
+pub(crate) fn spread<'a>(system: System, members: &[Ipv4Addr], clients: usize, keys: &'a [u64]) -> Vec<Target<'a>> {
+    members.iter().cycle().take(clients).map(|member| Target { member: system.client_address(*member), keys }).collect()
 }
 
 pub(crate) fn key(number: u64) -> String {
@@ -100,6 +103,12 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// Collects the completion times and latencies of requests that have all succeeded.
+    pub(crate) fn of(mut responses: Vec<(Instant, Duration)>, elapsed: Duration) -> Load {
+        responses.sort_unstable_by_key(|(_, latency)| *latency);
+        Load { responses, failures: Vec::new(), elapsed }
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.responses.len()
     }
@@ -132,14 +141,14 @@ enum LoadConnection {
 }
 
 impl LoadConnection {
-    async fn open(system: System, member: Ipv4Addr, work: Work) -> io::Result<LoadConnection> {
+    async fn open(system: System, member: SocketAddr, work: Work) -> io::Result<LoadConnection> {
         match system {
-            System::Etcd => Connection::open(SocketAddr::from((member, 2379))).await.map(LoadConnection::Etcd),
+            System::Etcd => Connection::open(member).await.map(LoadConnection::Etcd),
             _ if matches!(work, Work::WriteMany(Protocol::Rest) | Work::ReadMany(Protocol::Rest)) => {
-                Client::new(&format!("http://{member}:7480")).map(LoadConnection::Rest).map_err(io::Error::other)
+                Client::new(&format!("http://{}:7480", member.ip())).map(LoadConnection::Rest).map_err(io::Error::other)
             }
             _ => {
-                let stream = TcpStream::connect((member, 6679)).await?;
+                let stream = TcpStream::connect(member).await?;
                 stream.set_nodelay(true)?;
                 let mut connection = LoadConnection::Kvd(stream, Vec::new());
                 match work {
@@ -203,6 +212,7 @@ impl LoadConnection {
                 if items.iter().all(|item| item.found.is_some()) { Ok(()) } else { Err(io::Error::other(MISSING)) }
             }
             (connection, Work::Write) => connection.command(&["SET", key, value]).await,
+            (connection, Work::WriteAndWait) => connection.pipeline(&[&["SET", key, value], &["WAIT", "1", "0"]]).await,
             (connection, Work::Read | Work::ReadAfterWrite | Work::MostlyRead | Work::ReadLocally) => {
                 connection.command(&["GET", key]).await
             }
@@ -245,7 +255,7 @@ fn after_reply(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
 }
 
 /// Sets all keys once.
-pub(crate) fn fill(system: System, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
+pub(crate) fn fill(system: System, members: &[SocketAddr], keys: u64, value_bytes: usize) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let value = "v".repeat(value_bytes);
     runtime.block_on(async {
@@ -347,7 +357,7 @@ pub(crate) fn answers(system: System, members: &[Ipv4Addr], ended: &AtomicBool) 
                 let attempt = async {
                     let mut connection = match idle_connection.take() {
                         Some(connection) => connection,
-                        None => LoadConnection::open(system, *member, Work::Write).await?,
+                        None => LoadConnection::open(system, system.client_address(*member), Work::Write).await?,
                     };
                     connection.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| connection)
                 };

@@ -1,10 +1,12 @@
 //! `kvd-trials` runs clusters on simulated machines, each with its own network, processes and files. `faults` injects faults
 //! under load and checks the results, `figures` compares a cluster with etcd, `pools` measures the cost of connections to
-//! followers, `partitions` measures how a partitioned store scales, and `upgrade` performs a rolling upgrade under load.
+//! followers, `round-trips` measures latency between distant members, `cpu` measures the cost of replication, `partitions`
+//! measures how a partitioned store scales, and `upgrade` performs a rolling upgrade under load.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `lab`, `links`, `logs` | the machines, the links between them, and their logs |
+//! | `relay` | a precise delay between members, for benchmarks |
 //! | `systems` | starting members of kvd, Redis and etcd, and clients for them |
 //! | `group`, `nodes` | operations on a running cluster |
 //! | `trial`, `round` | a run, and one of its rounds: a fault under load, then the checks |
@@ -14,11 +16,13 @@
 //! | `settle` | waiting for full redundancy, and testing it |
 //! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
 //! | `rounds` | the benchmarks' alternating rounds, medians and ratios |
-//! | `figures`, `pools`, `scaling` | the benchmarks |
+//! | `figures`, `pools`, `round_trips`, `cpu`, `scaling` | the benchmarks |
+//! | `results` | the files of the benchmarks' raw data |
 //! | `summary` | the file that records all runs |
 
 mod clients;
 mod contents;
+mod cpu;
 mod faults;
 mod figures;
 mod group;
@@ -29,7 +33,10 @@ mod logs;
 mod nodes;
 mod pools;
 mod preload;
+mod relay;
+mod results;
 mod round;
+mod round_trips;
 // Both tools use one method for comparisons. A dependency on `kvd-bench` would link the engine and its allocator.
 #[path = "../../kvd-bench/src/rounds.rs"]
 mod rounds;
@@ -63,6 +70,10 @@ enum Command {
     Figures(figures::Options),
     /// Measure the CPU time of connections to followers
     Pools(pools::Options),
+    /// Measure the latency of operations in round trips between distant members
+    RoundTrips(round_trips::Options),
+    /// Measure the CPU time of requests on loopback, beside Valkey with two replicas
+    Cpu(cpu::Options),
     /// Measure how a partitioned store scales with the number of nodes
     Partitions(scaling::Options),
     /// Perform a rolling upgrade under load
@@ -75,6 +86,11 @@ fn partitions(count: &str) -> Result<Partitions, String> {
         .ok()
         .and_then(Partitions::new)
         .ok_or_else(|| format!("a store has 2 to {} partitions", Partitions::MAX))
+}
+
+fn positive(number: &str) -> Result<f64, String> {
+    let parsed = number.parse().ok().filter(|number: &f64| number.is_finite() && *number > 0.0);
+    parsed.ok_or_else(|| format!("expected a positive number, found `{number}`"))
 }
 
 fn main() -> ExitCode {
@@ -100,6 +116,8 @@ fn main() -> ExitCode {
         Command::Faults(options) => trial::run(network, &options),
         Command::Figures(options) => figures::run(network, &options),
         Command::Pools(options) => pools::run(network, &options),
+        Command::RoundTrips(options) => round_trips::run(network, &options),
+        Command::Cpu(options) => cpu::run(&options),
         Command::Partitions(options) => scaling::run(network, &options),
         Command::Upgrade(options) => upgrade::run(network, &options),
     };

@@ -91,7 +91,8 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 
 fn measure(group: &Group, work: Work, reach: Reach, seconds: u64) -> anyhow::Result<Cost> {
     let leader = group.leader().context("the cluster has no leader")?;
-    let members = (0..MEMBERS).filter(|at| reach == Reach::All || *at != leader).map(|at| group.name(at));
+    let members = (0..MEMBERS).filter(|at| reach == Reach::All || *at != leader);
+    let members = members.map(|at| System::Kvd.client_address(group.name(at)));
     let keys = Vec::from_iter(0..(CLIENTS * KEYS_PER_CLIENT) as u64);
     let clients =
         Vec::from_iter(members.cycle().zip(keys.chunks(KEYS_PER_CLIENT)).map(|(member, keys)| Target { member, keys }));

@@ -19,13 +19,27 @@ pub(crate) struct CpuUsage {
     pub(crate) percents: Vec<f64>,
     /// The usage of the load generator, in percent of a core.
     pub(crate) generator_percent: f64,
+    /// The voluntary context switches of all nodes. Each is a thread that has blocked, and must be woken.
+    pub(crate) wake_ups: u64,
+}
+
+/// The usage of one thread since its start.
+#[derive(Clone, Copy, Default)]
+struct ThreadUsage {
+    run_ns: u64,
+    wake_ups: u64,
 }
 
 impl CpuUsage {
     pub(crate) fn during(group: &Group, duration: Duration) -> anyhow::Result<CpuUsage> {
-        let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
+        let processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<_>>()?;
+        CpuUsage::of_processes(processes, duration)
+    }
+
+    /// Measures the nodes that have these `/proc` directories.
+    pub(crate) fn of_processes(mut processes: Vec<PathBuf>, duration: Duration) -> anyhow::Result<CpuUsage> {
         processes.push("/proc/self".into());
-        let read = || processes.iter().map(|process| run_ns(process)).collect::<anyhow::Result<Vec<_>>>();
+        let read = || processes.iter().map(|process| threads(process)).collect::<anyhow::Result<Vec<_>>>();
 
         let start = Instant::now();
         let before = read()?;
@@ -33,13 +47,15 @@ impl CpuUsage {
         let time = start..Instant::now();
         let after = read()?;
 
-        let percents = before.iter().zip(after).map(|(before, after)| {
-            let ns: u64 = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0))).sum();
-            100.0 * ns as f64 / (time.end - time.start).as_nanos() as f64
-        });
-        let mut percents: Vec<f64> = percents.collect();
-        let generator_percent = percents.pop().expect("this program is the last");
-        Ok(CpuUsage { time, percents, generator_percent })
+        let mut totals = Vec::from_iter(before.iter().zip(&after).map(|(before, after)| increase(before, after)));
+        let generator = totals.pop().expect("this program is the last");
+        let percent = |total: &ThreadUsage| 100.0 * total.run_ns as f64 / (time.end - time.start).as_nanos() as f64;
+        Ok(CpuUsage {
+            percents: totals.iter().map(percent).collect(),
+            generator_percent: percent(&generator),
+            wake_ups: totals.iter().map(|total| total.wake_ups).sum(),
+            time,
+        })
     }
 
     /// Returns the total usage of all nodes, in percent of a core.
@@ -58,21 +74,35 @@ fn process(machine: &Machine) -> anyhow::Result<PathBuf> {
     Ok(machine.processes().join(pid.lines().next().context("a pid file is empty")?))
 }
 
-/// Returns each thread's CPU time in nanoseconds. The per-process total has a resolution of 10 ms, which is too coarse
-/// for an idle server.
-fn run_ns(process: &Path) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
+/// Returns each thread's usage. The CPU time of a whole process has a resolution of 10 ms, which is too coarse for an idle
+/// server.
+fn threads(process: &Path) -> anyhow::Result<BTreeMap<PathBuf, ThreadUsage>> {
     let mut threads = BTreeMap::new();
     for thread in fs::read_dir(process.join("task")).context("a server has exited")? {
         let thread = thread?.path();
-        let text = match fs::read_to_string(thread.join("schedstat")) {
+        let read = |file: &str| fs::read_to_string(thread.join(file));
+        let (schedstat, status) = match read("schedstat").and_then(|schedstat| Ok((schedstat, read("status")?))) {
             // The thread has just exited.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !thread.exists() => continue,
-            text => text?,
+            texts => texts?,
         };
-        threads.insert(thread, first_number(&text)?);
+
+        let switches = status.split_once("\nvoluntary_ctxt_switches:").context("a thread's status has no switches")?.1;
+        threads.insert(thread, ThreadUsage { run_ns: first_number(&schedstat)?, wake_ups: first_number(switches)? });
     }
     anyhow::ensure!(!threads.is_empty(), "this kernel does not report per-thread CPU time");
     Ok(threads)
+}
+
+/// Returns the total usage of a process's threads between two readings.
+fn increase(before: &BTreeMap<PathBuf, ThreadUsage>, after: &BTreeMap<PathBuf, ThreadUsage>) -> ThreadUsage {
+    let mut total = ThreadUsage::default();
+    for (thread, usage) in after {
+        let earlier = before.get(thread).copied().unwrap_or_default();
+        total.run_ns += usage.run_ns.saturating_sub(earlier.run_ns);
+        total.wake_ups += usage.wake_ups.saturating_sub(earlier.wake_ups);
+    }
+    total
 }
 
 fn first_number(text: &str) -> anyhow::Result<u64> {

@@ -172,7 +172,7 @@ fn measure_case(
     // Rotate the members each round, so that a single client does not always use etcd's leader or always a follower.
     members.rotate_left(round % NODES);
     let ask = |Workload { system, work, keys, clients, rate }, ended: &AtomicBool| {
-        load::run(system, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, ended)
+        load::run(system, &load::spread(system, &members, clients, keys), work, VALUE_BYTES, rate, ended)
     };
 
     let observe = || {

@@ -16,17 +16,17 @@ mod moving;
 mod store;
 mod throughput;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
 use clap::ValueEnum;
 use kvd_testkit::Network;
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use self::store::Store;
+use crate::results::record;
 use crate::summary;
 
 #[derive(clap::Args)]
@@ -152,17 +152,6 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Saves one benchmark's results in the file, replacing its earlier results.
-fn record(file: &Path, name: String, part: Value) -> anyhow::Result<()> {
-    let mut parts: Map<String, Value> = match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Map::new(),
-        text => serde_json::from_slice(&text?).with_context(|| format!("{} is not a results file", file.display()))?,
-    };
-    parts.insert(name, part);
-    fs::write(file, serde_json::to_string_pretty(&parts)? + "\n")
-        .with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Formats the ratio of a result to the result for the previous cluster size. Returns an empty string unless the size

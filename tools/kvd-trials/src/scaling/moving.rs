@@ -39,7 +39,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     wait_for_quiet(store)?;
 
     let keys = Vec::from_iter(0..keys);
-    let clients = load::spread(&store.group.addresses(), CLIENTS, &keys);
+    let clients = load::spread(System::Kvd, &store.group.addresses(), CLIENTS, &keys);
     let run_load =
         |work, rate, ended: &AtomicBool| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), ended);
 

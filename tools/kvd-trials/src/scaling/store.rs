@@ -14,7 +14,7 @@ use kvd_types::Partitions;
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::load;
-use crate::systems::{Setup, System};
+use crate::systems::{Setup, System, WITHOUT_FAULTS};
 use crate::time::until;
 
 /// How long replicas may take to move.
@@ -25,9 +25,6 @@ const CHUNK: u64 = 2_400;
 
 /// The number of clients that load the initial data.
 const WRITERS: usize = 4;
-
-/// Disables the fault injection library, which turns every clock read into a system call.
-const WITHOUT_FAULTS: &str = "env -u LD_PRELOAD";
 
 pub(super) struct Store {
     pub(super) group: Group,

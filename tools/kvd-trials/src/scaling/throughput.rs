@@ -104,13 +104,12 @@ fn measure_work(
     let split = store.split(0..KEYS);
     let clients = if is_direct {
         let placements = store.group.placements().map_err(anyhow::Error::msg)?;
-        let leaders = placements
-            .iter()
-            .zip(split.values())
-            .map(|(placement, keys)| Some(Target { member: addresses[placement.leader?], keys }));
+        let leaders = placements.iter().zip(split.values()).map(|(placement, keys)| {
+            Some(Target { member: System::Kvd.client_address(addresses[placement.leader?]), keys })
+        });
         leaders.cycle().take(plan.clients).collect::<Option<_>>().context("a partition has no leader")?
     } else {
-        load::spread(&addresses, plan.clients, &all)
+        load::spread(System::Kvd, &addresses, plan.clients, &all)
     };
 
     let observe = || {

@@ -3,7 +3,7 @@
 mod etcd;
 pub(crate) mod resp;
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
@@ -16,6 +16,9 @@ use crate::lab::Lab;
 
 /// A shell condition that holds if no kvd runs on the machine.
 pub(crate) const IS_STOPPED: &str = "{ kvd status --data-dir /var/lib/kvd >/dev/null 2>&1 && false || [ $? = 3 ]; }";
+
+/// A [`Setup::wrapper`] that disables the fault injection library, which turns every clock read into a system call.
+pub(crate) const WITHOUT_FAULTS: &str = "env -u LD_PRELOAD";
 
 /// The marker that a start script prints if the start has failed.
 const START_FAILED: &str = "(start failed)";
@@ -44,11 +47,18 @@ pub(crate) struct Setup {
     pub(crate) prelude: String,
     /// The size of the preloaded data.
     pub(crate) store_mb: u32,
+    /// Whether members listen for their peers only on loopback, so that a relay can take their address. This also applies
+    /// to etcd.
+    pub(crate) is_behind_relay: bool,
 }
 
 impl Setup {
     pub(crate) fn of(bin_dir: &Path) -> Setup {
         Setup { bin_dir: bin_dir.to_owned(), ..Setup::default() }
+    }
+
+    fn listen_flag(&self) -> &'static str {
+        if self.is_behind_relay { "--set cluster.listen=127.0.0.1:7490" } else { "" }
     }
 }
 
@@ -80,9 +90,27 @@ impl System {
     /// Returns a client for the member at this address. It connects on first use.
     pub(crate) fn client(self, address: Ipv4Addr) -> Box<dyn Client> {
         match self {
-            System::Kvd => Box::new(Resp::new((address, 6679).into())),
-            System::Redis => Box::new(Resp::new((address, 6379).into())),
-            System::Etcd => Box::new(Etcd::new((address, 2379).into())),
+            System::Kvd | System::Redis => Box::new(Resp::new(self.client_address(address))),
+            System::Etcd => Box::new(Etcd::new(self.client_address(address))),
+        }
+    }
+
+    /// Returns the address at which the member on a machine serves RESP or gRPC.
+    pub(crate) fn client_address(self, machine: Ipv4Addr) -> SocketAddr {
+        let port = match self {
+            System::Kvd => 6679,
+            System::Redis => 6379,
+            System::Etcd => 2379,
+        };
+        SocketAddr::from((machine, port))
+    }
+
+    /// Returns the port at which members reach each other.
+    pub(crate) fn peer_port(self) -> u16 {
+        match self {
+            System::Kvd => 7490,
+            System::Redis => 6379,
+            System::Etcd => 2380,
         }
     }
 
@@ -93,11 +121,12 @@ impl System {
                 let first = &lab.machines[0];
                 let partitions = setup.partitions.map(|partitions| format!("--partitions={}", partitions.count()));
                 first.run(&format!(
-                    "{}kvd cluster init --data-dir /var/lib/kvd {}:7490 {}
+                    "{}kvd cluster init --data-dir /var/lib/kvd {}:7490 {} {}
                     mkdir -p /etc/kvd && cp /var/lib/kvd/cluster.secret /etc/kvd",
                     path(&setup.bin_dir),
                     first.address(),
-                    partitions.unwrap_or_default()
+                    partitions.unwrap_or_default(),
+                    setup.listen_flag()
                 ));
                 (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, (at > 0).then_some(0)))
             }
@@ -146,9 +175,10 @@ impl System {
                 let join =
                     join.map(|other| format!("--join {}:7490 --cluster {address}:7490", lab.machines[other].address()));
                 let join = join.unwrap_or_default();
+                let listen = setup.listen_flag();
                 format!(
                     "{}{}{planted}{prelude}! {IS_STOPPED} || timeout --foreground {limit_s} {wrapper} kvd start {join} {flags} \
-                     --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 \
+                     {listen} --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 \
                      --set security.insecure_no_auth=true --set security.insecure_no_tls=true \
                      --set cluster.secret_file=/etc/kvd/cluster.secret || echo \"{START_FAILED} exit status $?\"",
                     path(bin_dir),
@@ -163,9 +193,10 @@ impl System {
             System::Etcd => {
                 let peers = lab.machines.iter().map(|machine| format!("{0}=http://{0}:2380", machine.address()));
                 let peers = peers.collect::<Vec<_>>().join(",");
+                let listen = if setup.is_behind_relay { Ipv4Addr::LOCALHOST } else { address };
                 format!(
                     "setsid -f etcd --name {address} --data-dir /var/lib/etcd --initial-cluster {peers} \
-                     --listen-peer-urls http://{address}:2380 --initial-advertise-peer-urls http://{address}:2380 \
+                     --listen-peer-urls http://{listen}:2380 --initial-advertise-peer-urls http://{address}:2380 \
                      --listen-client-urls http://{address}:2379 --advertise-client-urls http://{address}:2379 \
                      --heartbeat-interval 100 --election-timeout 1000 </dev/null >>/var/lib/etcd.log 2>&1
                     until pgrep -x etcd > /run/member.pid; do sleep 0.01; done"

@@ -1,0 +1,73 @@
+//! The loads that the benchmark measures, and their targets.
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use super::servers::Shape;
+
+/// The number of clients in all cases but [`Case::LoneSet`]. They do not pause, and do not pipeline.
+const BUSY_CLIENTS: usize = 48;
+
+/// The most thread wake-ups that [`Case::LoneSet`] may cause.
+pub(super) const LONE_WAKE_UPS_MAX: f64 = 25.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Case {
+    LoneSet,
+    BusySet,
+    Get,
+    FollowerGet,
+    WorkersGet,
+    WorkersFollowerGet,
+    PartitionedSet,
+    PartitionedGet,
+}
+
+impl Case {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Case::LoneSet => "A lone SET",
+            Case::BusySet => "SET, 48 clients",
+            Case::Get => "GET, 48 clients",
+            Case::FollowerGet => "GET, 48 clients at a follower",
+            Case::WorkersGet => "GET, 48 clients, eight workers",
+            Case::WorkersFollowerGet => "GET, 48 clients at a follower, eight workers",
+            Case::PartitionedSet => "SET, 48 clients, 64 partitions",
+            Case::PartitionedGet => "GET, 48 clients, 64 partitions",
+        }
+    }
+
+    /// Returns the highest allowed ratio of the CPU time to that of kvd 0.5.0.
+    pub(super) fn target(self) -> f64 {
+        match self {
+            Case::LoneSet => 0.85,
+            Case::BusySet => 0.95,
+            _ => 1.05,
+        }
+    }
+
+    pub(super) fn shape(self) -> Shape {
+        match self {
+            Case::LoneSet | Case::BusySet | Case::Get | Case::FollowerGet => Shape::OneWorker,
+            Case::WorkersGet | Case::WorkersFollowerGet => Shape::EightWorkers,
+            Case::PartitionedSet | Case::PartitionedGet => Shape::Partitioned,
+        }
+    }
+
+    pub(super) fn clients(self) -> usize {
+        if self == Case::LoneSet { 1 } else { BUSY_CLIENTS }
+    }
+
+    pub(super) fn writes(self) -> bool {
+        matches!(self, Case::LoneSet | Case::BusySet | Case::PartitionedSet)
+    }
+
+    pub(super) fn is_at_follower(self) -> bool {
+        matches!(self, Case::FollowerGet | Case::WorkersFollowerGet)
+    }
+
+    pub(super) fn is_in_valkey(self) -> bool {
+        matches!(self, Case::LoneSet | Case::BusySet)
+    }
+}
