@@ -2,7 +2,7 @@
 
 /// A set of properties. Those with a name are the flags of COMMAND INFO, and agree with Valkey's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flags(u32);
+pub struct Flags(u64);
 
 impl Flags {
     pub const NONE: Flags = Flags(0);
@@ -60,6 +60,9 @@ impl Flags {
     pub const AWAITS_FOLLOWERS: Flags = Flags(1 << 26);
     /// The command stores its values unchanged, so the store shares a large argument instead of copying it.
     pub const SHARES_VALUES: Flags = Flags(1 << 31);
+    /// The command's reply depends only on the client's connection, so the leader of a cluster sends it without a confirmation.
+    /// PING, ECHO, AUTH and HELLO lack this flag, because health checks rely on an isolated leader failing them.
+    pub const CONNECTION_ONLY: Flags = Flags(1 << 32);
 
     // These properties override a flag where kvd differs from Valkey.
     /// The command needs memory, although it lacks `DENYOOM`.

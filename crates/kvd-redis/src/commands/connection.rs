@@ -20,11 +20,11 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[username] password" "Logs in with a token's secret and, optionally, its name." Plan(auth);
     "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
         "" "A container for commands that inspect and control connections." Plan(container);
-    "client|getname" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
+    "client|getname" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY CONNECTION_ONLY] NONE Connection "2.6.9" "O(1)"
         "" "Returns this connection's name, or null if it has none." Plan(|_, _| action(Action::ClientGetName));
     "client|help" 2 [LOADING STALE] NONE Connection "5.0.0" "O(1)"
         "" "Lists the subcommands of CLIENT and their arguments." Plan(help);
-    "client|id" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "5.0.0" "O(1)"
+    "client|id" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY CONNECTION_ONLY] NONE Connection "5.0.0" "O(1)"
         "" "Returns the number that identifies this connection." Plan(|_, _| action(Action::ClientId));
     "client|info" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
         "" "Describes this connection in the format of CLIENT LIST." Plan(|_, _| action(Action::ClientInfo));
@@ -42,19 +42,19 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
          [NOT-LADDR address] [NOT-NAME name] [NOT-FLAGS flags] [NOT-LIB-NAME libname] [NOT-LIB-VER libver] [NOT-DB index] \
          [NOT-IP ip]"
         "Describes the connected clients that match the given filters, one per line." Plan(client_list);
-    "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
+    "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY CONNECTION_ONLY] NONE Connection "7.0.0" "O(1)"
         "ON|OFF" "Has no effect. Any stalled or idle client that holds memory can be closed." Plan(client_no_evict);
-    "client|no-touch" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY NOT_QUEUED] NONE Connection "7.2.0" "O(1)"
+    "client|no-touch" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY NOT_QUEUED CONNECTION_ONLY] NONE Connection "7.2.0" "O(1)"
         "ON|OFF" "Hides this connection's commands, except TOUCH, from eviction." Plan(client_no_touch);
-    "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
+    "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY CONNECTION_ONLY] NONE Connection "3.2.0" "O(1)"
         "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." Plan(client_reply);
-    "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.2.0" "O(1)"
+    "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY CONNECTION_ONLY] NONE Connection "7.2.0" "O(1)"
         "LIB-NAME libname|LIB-VER libver" "Records the name or version of the client library." Plan(client_setinfo);
-    "client|setname" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
+    "client|setname" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY CONNECTION_ONLY] NONE Connection "2.6.9" "O(1)"
         "connection-name" "Gives this connection a name, which CLIENT LIST shows." Plan(client_setname);
     "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "5.0.0" "O(log N) where N is the number of connections"
         "client-id [TIMEOUT|ERROR]" "Ends the wait of a connection in a blocking command." Plan(client_unblock);
-    "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY NOW] NONE Transactions "2.0.0"
+    "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY NOW CONNECTION_ONLY] NONE Transactions "2.0.0"
         "O(N) where N is the number of queued commands"
         "" "Drops the commands queued since MULTI, and unwatches all keys." Plan(|_, _| action(Action::Discard));
     "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
@@ -66,25 +66,25 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[protover [AUTH username password] [SETNAME clientname]]"
         "Selects RESP2 or RESP3, optionally logs in, and describes the server."
         Plan(hello);
-    "multi" 1 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] NONE Transactions "1.2.0" "O(1)"
+    "multi" 1 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW CONNECTION_ONLY] NONE Transactions "1.2.0" "O(1)"
         "" "Queues the commands that follow as a transaction, until EXEC or DISCARD."
         Plan(|_, _| action(Action::Multi));
     "ping" -1 [FAST WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
         "[message]" "Replies with PONG, or with the message if one is given." Plan(ping);
-    "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
+    "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED CONNECTION_ONLY] NONE Connection "1.0.0" "O(1)"
         "" "Replies with OK, and then disconnects the client." Plan(|_, _| action(Action::Quit));
-    "readonly" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
+    "readonly" 1 [LOADING STALE FAST NOT_QUEUED CONNECTION_ONLY] NONE Connection "3.0.0" "O(1)"
         "" "Allows stale reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadOnly));
-    "readwrite" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
+    "readwrite" 1 [LOADING STALE FAST NOT_QUEUED CONNECTION_ONLY] NONE Connection "3.0.0" "O(1)"
         "" "Restores up-to-date reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadWrite));
-    "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "6.2.0" "O(1)"
+    "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED CONNECTION_ONLY] NONE Connection "6.2.0" "O(1)"
         "" "Restores this connection's defaults, and ends its transaction, subscriptions and login."
         Plan(|_, _| action(Action::Reset));
-    "select" 2 [LOADING STALE FAST ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
+    "select" 2 [LOADING STALE FAST ALLOW_BUSY CONNECTION_ONLY] NONE Connection "1.0.0" "O(1)"
         "index" "Selects a database by its number, from 0 to 15." Plan(select);
-    "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] NONE Transactions "2.2.0" "O(1)"
+    "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY CONNECTION_ONLY] NONE Transactions "2.2.0" "O(1)"
         "" "Cancels every WATCH on this connection." Plan(|_, _| action(Action::Unwatch));
-    "watch" -2 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] ALL Transactions "2.2.0" "O(1) for every key"
+    "watch" -2 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW CONNECTION_ONLY] ALL Transactions "2.2.0" "O(1) for every key"
         "key..." "Makes the next EXEC abort if any of the given keys changes first." Plan(watch);
 };
 

@@ -94,7 +94,7 @@ async fn try_act<'s>(
         }
         action => {
             session.record_activity();
-            session.begin_response(Position::NONE);
+            session.begin_action_response(Position::NONE);
             Box::pin(server::answer(session, &action)).await;
         }
     }
@@ -147,7 +147,7 @@ async fn reset(session: &mut Session<'_>) {
     client.protocol = Protocol::Resp2;
     drop(client);
 
-    session.begin_response(Position::NONE);
+    session.begin_action_response(Position::NONE);
     session.output.simple("RESET");
 }
 

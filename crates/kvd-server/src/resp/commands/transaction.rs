@@ -1,6 +1,5 @@
 //! MULTI, DISCARD and WATCH, and queuing requests. As in Redis, errors in their arguments are reported only at EXEC.
 
-use kvd_engine::Position;
 use kvd_redis::{Action, CommandSpec, Flags, Plan};
 use kvd_resp::error::{self, RespError, never_fits, refusal};
 use kvd_resp::parse::{Request, Requests};
@@ -85,8 +84,7 @@ pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, req
     if let Err(error) = added {
         return reject(session, request, &error);
     }
-    session.begin_response(Position::NONE);
-    session.output.simple("QUEUED");
+    session.queued();
 }
 
 /// Fails if a key is too long to exist. Unlike an error in the other arguments, a limit must stop the whole transaction.
@@ -180,9 +178,11 @@ pub(crate) async fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Resu
             _ => Condition::Absent,
         };
         session.watched.add(Check { key, condition }, &session.server.config.resp_limits)?;
+        session.note_unconfirmed_watch();
     }
 
-    session.begin_response(position);
+    // A revision that is not visible yet can be discarded and assigned again, so the reply waits for it.
+    session.begin_action_response(position);
     session.output.simple("OK");
     Ok(())
 }

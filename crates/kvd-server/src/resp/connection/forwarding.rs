@@ -3,6 +3,8 @@
 
 use std::future::pending;
 use std::io;
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kvd_engine::Position;
@@ -10,9 +12,13 @@ use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
 use tokio::time::timeout;
 
-use super::Connection;
+use super::{Connection, Event};
 use crate::resp::proxy::{self, ConnectionState, Downstream, Handover, Proxied, Upstream};
 use crate::resp::service::IoBuffers;
+
+/// The pause of a client after which its connection confirms a WATCH. An earlier confirmation would compete with that of the
+/// client's next read.
+const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// Waits until the leader sends something for an idle connection. Returns `false` if it closes its side instead.
 #[inline]
@@ -175,6 +181,42 @@ impl Connection<'_> {
     pub(super) fn drop_admission(&mut self) {
         self.admission = None;
         self.mobility.is_admitted.set(false);
+    }
+
+    /// Works like [`Connection::receive`], but confirms the watched revisions unless input arrives first.
+    ///
+    /// Unconfirmed revisions cannot move to another member, so their connection keeps its admission and delays a planned
+    /// transfer. The client's next read normally confirms them.
+    pub(super) async fn receive_or_confirm(
+        &mut self,
+        parser: &mut Parser,
+        buffers: &mut IoBuffers,
+        is_amid_request: bool,
+        end_signal: &mut (impl Future<Output = ()> + Unpin),
+    ) -> io::Result<Event> {
+        let store = self.session.store.expect("only a loaded store has watched keys");
+        let is_transfer_waiting = store.member().is_some_and(|member| member.try_admit().is_none());
+
+        // A read that reserves memory first cannot be cancelled.
+        if is_transfer_waiting || self.keeps_input(is_amid_request) {
+            self.session.confirm_watch().await;
+        } else {
+            let is_leader = {
+                let mut receiving = pin!(self.receive(parser, buffers, is_amid_request, end_signal));
+                if let Ok(event) = timeout(WATCH_PAUSE_MAX, &mut receiving).await {
+                    return event;
+                }
+                tokio::select! {
+                    biased;
+                    event = receiving => return event,
+                    is_leader = store.confirm_leadership() => is_leader,
+                }
+            };
+            self.session.end_watch_confirmation(is_leader);
+        }
+
+        self.release_admission();
+        Ok(Event::Confirmation)
     }
 
     /// Hands back a connection that was proxied before all members were upgraded, so that it returns with a term.

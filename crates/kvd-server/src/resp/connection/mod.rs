@@ -44,6 +44,7 @@ use super::session::login::Login;
 use super::session::{Origin, Session};
 use super::socket::Socket;
 use super::stopwatch::Stopwatch;
+use crate::boxed::boxed;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -90,6 +91,8 @@ enum Event {
     Message,
     /// The leader has sent something for this idle connection, or has closed its side.
     Leader { has_input: bool },
+    /// The confirmation of the watched revisions has ended.
+    Confirmation,
     /// The server is stopping, or the connection must be handed back.
     EndSignal,
 }
@@ -170,13 +173,15 @@ async fn serve_requests(
     });
 
     loop {
-        // Poll the socket first, because polling the shutdown signal costs as much as a GET.
-        tokio::select! {
-            biased;
-            ready = connection.socket.readable() => ready?,
-            () = &mut end_signal => return connection.end(&mut parser, &[]).await,
-            () = connection.session.client.wait_for_message() => {}
-            _ = has_input_from(&mut connection.upstream) => {}
+        if !connection.session.watched.is_unconfirmed() {
+            // Poll the socket first, because polling the shutdown signal costs as much as a GET.
+            tokio::select! {
+                biased;
+                ready = connection.socket.readable() => ready?,
+                () = &mut end_signal => return connection.end(&mut parser, &[]).await,
+                () = connection.session.client.wait_for_message() => {}
+                _ = has_input_from(&mut connection.upstream) => {}
+            }
         }
 
         connection.session.refresh_turn();
@@ -226,13 +231,21 @@ impl<'s> Connection<'s> {
     ) -> io::Result<TurnEnd> {
         let mut is_amid_request = false;
         loop {
-            let bytes = match self.receive(parser, buffers, is_amid_request, end_signal).await? {
+            let event = if self.session.watched.is_unconfirmed() {
+                boxed(|| self.receive_or_confirm(parser, buffers, is_amid_request, end_signal)).await?
+            } else {
+                self.receive(parser, buffers, is_amid_request, end_signal).await?
+            };
+            let bytes = match event {
                 Event::Input(bytes) => Some(bytes),
                 Event::Message => None,
                 Event::Leader { has_input } => {
                     let is_open = Box::pin(self.attend_to_leader(has_input, parser, buffers)).await?;
                     return Ok(if is_open { TurnEnd::Idle } else { TurnEnd::Closed });
                 }
+                Event::Confirmation if self.session.should_close => return Ok(TurnEnd::Ending),
+                Event::Confirmation if is_amid_request => continue,
+                Event::Confirmation => None,
                 Event::EndSignal => return Ok(TurnEnd::Ending),
             };
 
@@ -497,6 +510,11 @@ impl<'s> Connection<'s> {
                 waited = start.elapsed();
             }
             pipeline.stopwatch.record(&self.session, &buffers.requests, waited);
+
+            // The connection may have to move during a pause.
+            if self.session.watched.is_unconfirmed() && !matches!(pause, Pause::Done) {
+                boxed(|| self.session.confirm_watch()).await;
+            }
 
             match pause {
                 Pause::Done => return Ok(None),

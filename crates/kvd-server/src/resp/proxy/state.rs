@@ -117,14 +117,16 @@ impl ConnectionState {
         session.listener.is_none() && ConnectionState::can_move_transaction(session)
     }
 
-    /// Returns `false` if the session has a transaction that is too large, or that the other member would not understand.
+    /// Returns `false` if the session has a transaction that is too large, that the other member would not understand, or whose
+    /// watched revisions may be stale.
     #[inline]
     pub(crate) fn can_move_transaction(session: &Session<'_>) -> bool {
         let is_understood = || match session.origin.filter(|origin| origin.info.is_forwarded) {
             Some(origin) => origin.info.term.is_some(),
             None => session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms()),
         };
-        !session.is_in_transaction() || session.has_small_transaction() && is_understood()
+        !session.is_in_transaction()
+            || session.has_small_transaction() && !session.watched.is_unconfirmed() && is_understood()
     }
 
     pub(super) fn encode(session: &Session<'_>) -> Vec<u8> {

@@ -89,7 +89,7 @@ pub(crate) struct Session<'s> {
     pub(crate) receipt: Receipt,
     /// The buffered responses that must pass the store's barrier, if any.
     waiting: Option<Waiting>,
-    /// Whether every response must wait until a quorum confirms this member's leadership.
+    /// Whether a response must wait until a quorum confirms this member's leadership, unless it concerns only the connection.
     confirms: bool,
     /// Whether this member is a follower, which must proxy requests that need the leader.
     pub(crate) is_follower: bool,
@@ -342,6 +342,8 @@ impl<'s> Session<'s> {
             self.is_follower = self.receipt.leadership.is_none() || store.is_follower();
             self.is_relaxed = reads != Reads::Linearizable;
             self.confirms = !self.is_follower && !reads.is_local();
+            self.should_close |=
+                self.watched.is_unconfirmed() && self.watched.unconfirmed_in != self.receipt.leadership;
         }
         self.update_slow_path();
     }

@@ -37,9 +37,17 @@ pub(crate) struct Watched {
     conditions: BTreeMap<Key<'static>, Condition>,
     /// The total length of the watched keys.
     pub(crate) bytes: usize,
+    /// The ID of the leadership in which the revisions were read, until a quorum has confirmed that leadership.
+    pub(super) unconfirmed_in: Option<u64>,
 }
 
 impl Watched {
+    /// Returns whether the revisions may be stale, so that they must not be used under another leadership.
+    #[inline]
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.unconfirmed_in.is_some()
+    }
+
     #[inline]
     pub(crate) fn kept_bytes(&self) -> usize {
         self.bytes + self.conditions.len() * WATCHED_KEY_BYTES
@@ -80,6 +88,7 @@ impl Watched {
         }
 
         self.bytes = 0;
+        self.unconfirmed_in = None;
         let conditions = std::mem::take(&mut self.conditions);
         conditions.into_iter().map(|(key, condition)| Check { key, condition }).collect()
     }

@@ -1,8 +1,15 @@
 //! Holds back responses until the commits that they depend on are visible, and replaces them with errors if that never
 //! happens.
+//!
+//! The leader of a cluster also holds back a response until a quorum has confirmed its leadership, unless the response depends
+//! only on the connection. WATCH is such a command, although it reads revisions, which are stale on a deposed leader. Its keys
+//! therefore stay *unconfirmed* until the next confirmation. Until then, they are valid only within the same leadership, in
+//! which EXEC must pass the barrier anyway.
 
 use kvd_engine::Position;
+use kvd_redis::{CommandSpec, Flags};
 use kvd_resp::error::is_unknown_outcome;
+use kvd_rest::reads::Reads;
 
 use super::Session;
 
@@ -23,9 +30,21 @@ impl Session<'_> {
     /// Registers the next response, which must not be sent before `position` is visible.
     #[inline]
     pub(crate) fn begin_response(&mut self, position: Position) {
+        self.register_response(position, self.confirms);
+    }
+
+    /// Registers the response to the latest command, whose row in the command table says whether it needs a confirmation.
+    #[inline]
+    pub(crate) fn begin_action_response(&mut self, position: Position) {
+        let is_connection_only = |spec: &CommandSpec| spec.flags.has(Flags::CONNECTION_ONLY);
+        self.register_response(position, self.confirms && !self.last_command.is_some_and(is_connection_only));
+    }
+
+    #[inline]
+    fn register_response(&mut self, position: Position, needs_confirmation: bool) {
         if let Some(waiting) = &mut self.waiting {
             waiting.answers += 1;
-        } else if self.confirms
+        } else if needs_confirmation
             || position != Position::NONE && self.store.is_some_and(|store| !store.is_visible(position))
         {
             self.waiting = Some(Waiting { begin: self.output.len(), answers: 1 });
@@ -34,8 +53,38 @@ impl Session<'_> {
     }
 
     pub(crate) fn ok(&mut self) {
-        self.begin_response(Position::NONE);
+        self.begin_action_response(Position::NONE);
         self.output.simple("OK");
+    }
+
+    /// Writes the reply to a request that MULTI has queued.
+    pub(crate) fn queued(&mut self) {
+        self.register_response(Position::NONE, false);
+        self.output.simple("QUEUED");
+    }
+
+    /// Records that WATCH has read revisions whose freshness no quorum has confirmed.
+    pub(crate) fn note_unconfirmed_watch(&mut self) {
+        self.watched.unconfirmed_in = self.receipt.leadership.filter(|_| self.confirms);
+    }
+
+    /// Waits until a quorum has confirmed the leadership in which the keys were watched. Closes the connection if that fails.
+    pub(crate) async fn confirm_watch(&mut self) {
+        let Some(store) = self.store else { return };
+        self.settle();
+
+        let is_leader = store.confirm_leadership().await;
+        self.end_watch_confirmation(is_leader);
+    }
+
+    /// Applies the result of a confirmation that has started after the latest WATCH.
+    pub(crate) fn end_watch_confirmation(&mut self, is_leader: bool) {
+        let leadership = self.store.and_then(|store| store.member()?.leadership());
+        if is_leader && leadership == self.watched.unconfirmed_in {
+            self.watched.unconfirmed_in = None;
+        } else {
+            self.should_close = true;
+        }
     }
 
     /// Writes an error response.
@@ -89,6 +138,12 @@ impl Session<'_> {
     /// Waits until the commits behind the buffered responses are visible. If that fails, the leader of a cluster drops
     /// the waiting responses, and any other server replaces each with an error.
     pub(crate) async fn wait_visible(&mut self) {
+        // The barrier asks a quorum only if it has no commit to wait for.
+        let confirms_watch = self.watched.is_unconfirmed()
+            && self.waiting.is_some()
+            && self.receipt.reads == Reads::Linearizable
+            && self.store.is_some_and(|store| store.is_visible(self.receipt.position));
+
         let mut is_reached = true;
         if let Some(waiting) = self.waiting.take()
             && let Some(store) = self.store
@@ -113,6 +168,9 @@ impl Session<'_> {
             self.receipt.position = Position::NONE;
         }
 
+        if confirms_watch {
+            self.end_watch_confirmation(is_reached);
+        }
         if !self.outbox.is_empty() {
             self.release(is_reached).await;
         }
