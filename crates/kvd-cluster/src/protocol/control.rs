@@ -56,10 +56,10 @@ pub(crate) enum ControlEntry {
 }
 
 /// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints,
-/// 6 collections, 7 sharing between partitions, 8 access modes, 9 deltas, 10 terms in forwarded requests and 11 function
-/// libraries. A level's new entry types are written only once all members support it, and older members cannot join
-/// from then on.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 12 } else { 11 };
+/// 6 collections, 7 sharing between partitions, 8 access modes, 9 deltas, 10 terms in forwarded requests, 11 function
+/// libraries and 12 overlapping rounds. A level's new entry types are written only once all members support it, and older
+/// members cannot join from then on.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 13 } else { 12 };
 
 /// The feature level that adds replicated tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
@@ -90,6 +90,9 @@ pub(crate) const FORWARDING_LEVEL: u32 = 10;
 
 /// The feature level that adds function libraries.
 pub(crate) const LIBRARIES_LEVEL: u32 = 11;
+
+/// The feature level at which rounds overlap, and a forwarded batch can contain several transactions.
+pub(crate) const OVERLAP_LEVEL: u32 = 12;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
