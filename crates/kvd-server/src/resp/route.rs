@@ -176,6 +176,8 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
     match plan {
         _ if session.needs_auth(spec) => true,
         Plan::Action(Action::Ping(_)) => true,
+        // The leader keeps a connection while it watches keys, so the leader's session has nothing to forget.
+        Plan::Action(Action::Unwatch) if !session.is_relaxed => true,
         _ if session.has_upstream => session.has_read_index && is_read_for_follower(session, spec, plan),
         // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
         Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {

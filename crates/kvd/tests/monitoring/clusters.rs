@@ -26,7 +26,8 @@ fn member_that_executes_a_request_records_it() {
     let only_on = |server: usize| if server == 0 { [1.0, 0.0] } else { [0.0, 1.0] };
 
     let mut connection = resp(follower);
-    pipeline(&mut connection, &[&["GET", "read"], &["SET", "written", "1"], &["EVAL", ENDLESS, "0"]]);
+    pipeline(&mut connection, &[&["GET", "read"]]);
+    pipeline(&mut connection, &[&["SET", "written", "1"], &["EVAL", ENDLESS, "0"]]);
     assert_eq!(ask(follower.address(), "PUT /v1/keys/written", b"2").status, 204);
     assert_eq!(ask(follower.address(), "GET /v1/keys/read", b"").status, 404);
 

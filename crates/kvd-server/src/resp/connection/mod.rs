@@ -8,11 +8,13 @@
 //! | `overflow` | Refusing the rest of a pipeline that is too long |
 //! | `waiting` | Waiting for a blocked request |
 //! | `forwarding` | Moving the connection to the leader and back |
+//! | `lookahead` | Deciding whether a follower sends the reads of a pipeline to the leader |
 //! | `leadership` | Deciding whether the connection moves or closes when the leader changes |
 
 mod forwarding;
 mod input;
 mod leadership;
+mod lookahead;
 mod output;
 mod overflow;
 mod waiting;
@@ -406,7 +408,8 @@ impl<'s> Connection<'s> {
             let was_unauthenticated = self.session.login.is_unauthenticated();
             let parsed = self.parse(parser, buffers);
             let has_requests = !buffers.requests.is_empty();
-            let mut handover = if self.must_hand_back(parser) {
+            let reads_on_leader = self.session.is_follower && lookahead::should_forward_read(&self.session, buffers);
+            let mut handover = if reads_on_leader || self.must_hand_back(parser) {
                 Some(Handover::new(None, &buffers.requests, 0..buffers.requests.len(), false))
             } else {
                 self.execute(parser, buffers).await?

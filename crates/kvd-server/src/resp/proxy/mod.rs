@@ -1,8 +1,9 @@
 //! Proxies RESP connections from a follower to the leader.
 //!
-//! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, it starts
-//! relaying the connection byte for byte. It takes the connection back as soon as the leader has served everything and keeps no
-//! transaction or subscription for it. The connection to the leader stays open for the next write.
+//! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, or at a
+//! read before it in the same pipeline, it starts relaying the connection byte for byte. It takes the connection back as soon as
+//! the leader has served everything and keeps no transaction or subscription for it. The connection to the leader stays open for
+//! the next write.
 //!
 //! After a planned transfer, the former leader hands the connection back with the requests that it has not executed. After any
 //! other change of leader, a connection that is being relayed is closed. `kvd-cluster/tests/forwarding` has a model.

@@ -93,7 +93,7 @@ pub(crate) struct Session<'s> {
     confirms: bool,
     /// Whether this member is a follower, which must proxy requests that need the leader.
     pub(crate) is_follower: bool,
-    /// Whether the leader has a session for this connection too. Everything but reads must then run there, so that the two
+    /// Whether the leader has a session for this connection too. Every change of a setting must then run there, so that the two
     /// sessions keep the same settings.
     pub(crate) has_upstream: bool,
     /// Whether the latest request has neither run nor got a reply, because the leadership is moving.
