@@ -10,6 +10,7 @@ use http::Version;
 use kvd_rest::body::{BeginAnswer, DeletePrefixAnswer};
 use kvd_rest::partitions::{CrossPartitionContext, ListCursor};
 use kvd_rest::problem::Problem;
+use kvd_rest::reads::Reads;
 use kvd_rest::request::{Batch, Request, RequestHead, RequestKind};
 use kvd_rest::response::{Response, ResponseBuilder, StoreContext};
 use kvd_rest::transaction::TransactionId;
@@ -19,7 +20,7 @@ use kvd_store::{
     Access, CLIENTS, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, SMALL_BYTES,
     Store, StoreError, StoreRevision,
 };
-use kvd_types::{Command, Entry, Error, List, ListSorted, ListValues, Reply, scratch};
+use kvd_types::{Command, Entry, Error, List, ListSorted, ListValues, Reply, Revision, scratch};
 use tracing::error;
 
 use super::increment::increment_member;
@@ -225,7 +226,12 @@ pub(super) async fn execute(
     command: CommandRef<'_>,
     builder: &ResponseBuilder,
 ) -> Answer {
-    let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
+    let mut executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
+
+    // An open transaction reads the revision that was confirmed when it began. Only a token can have become stale since then.
+    if cx.transaction.is_some() && matches!(cx.principal, Principal::Anyone) {
+        executed.receipt.reads = Reads::Local(Revision(0));
+    }
     respond(store, command, executed, builder).await
 }
 
