@@ -26,6 +26,7 @@ use crate::raft::heartbeats::Heartbeats;
 use crate::raft::leader::{Leader, LeaderContact};
 use crate::raft::machine::Raft;
 use crate::reads::{self, Reads};
+use crate::runtime::turns::Turns;
 
 /// The status of a member, as seen by the local member.
 #[derive(Clone, Debug)]
@@ -68,6 +69,8 @@ pub struct Cluster {
     /// Limits the concurrent downloads of the node's replicas.
     pub(crate) download_permits: Arc<Semaphore>,
     pub(crate) uploads: Uploads,
+    /// Keeps the leader's pipelined appends in order until Raft has them.
+    pub(crate) append_order: Turns,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// The log index that followers should have reached. A follower below this index is reported as lagging.

@@ -29,7 +29,7 @@
 //! | `clock/` | The cluster's time, by which keys expire |
 //! | `error` | [`ClusterError`] |
 //! | `protocol/` | The data that members replicate, store and exchange |
-//! | `runtime/` | Timers, throttling and blocking work |
+//! | `runtime/` | Timers, overlapping rounds, throttling and blocking work |
 
 mod clock;
 mod cluster;
@@ -59,6 +59,7 @@ pub use membership::node_requests::{NodeRequest, NodeResponse};
 pub use net::frame::{receive, send};
 pub use net::link::{Client, Duplex, Incoming, Links, Outgoing, Purpose};
 pub use net::peer_pool::PeerPool;
+pub use net::peer_server::serve_peer;
 pub use net::peers::{Kind, ResponseFuture, Transport};
 pub use net::rpc;
 pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_libraries, partitions_of, recover};
@@ -80,5 +81,6 @@ pub use raft::applier::OnTokens;
 pub use raft::config::Settings;
 pub use raft::leader::Leader;
 pub use reads::Reads;
+pub use runtime::rounds::{Finished, Rounds};
 pub use runtime::throttle::Throttle;
 pub use runtime::ticks::next_tick;

@@ -28,6 +28,7 @@ use crate::raft::member_log::MemberLog;
 use crate::raft::{levels, proposer};
 use crate::reads::{self, Reads};
 use crate::runtime::load::Load;
+use crate::runtime::turns::Turns;
 
 /// The resources of a node that a partition's replica uses.
 pub(crate) struct Hosted<'a> {
@@ -152,6 +153,7 @@ impl Cluster {
             download: Mutex::default(),
             download_permits: download_permits.unwrap_or_else(|| Arc::new(Semaphore::new(1))),
             uploads: Uploads::default(),
+            append_order: Turns::default(),
             changing: tokio::sync::Mutex::default(),
             expected_index: AtomicU64::new(0),
             shared_settings: Mutex::default(),

@@ -60,6 +60,22 @@ pub enum Fault {
     UncommittedKept,
     /// Reads are served without confirming leadership with a quorum.
     ReadUnconfirmed,
+    /// A batch starts after the applied revision, although earlier batches are in flight.
+    BatchAfterApplied,
+    /// The entries of a split batch get the reader time, which can be older than the time of an earlier batch.
+    SplitEntriesAtReaderTime,
+    /// Raft rejects a batch that overlaps one other batch. This is not a bug, but a rare event that a leader must survive.
+    SecondBatchRejected,
+    /// After `SecondBatchRejected`, the leader still proposes a third batch.
+    ProposedAfterRejection,
+    /// A leader that steps down discards only its oldest batch.
+    LaterBatchesKept,
+    /// Batches overlap whatever their size.
+    BytesInFlightUnbounded,
+    /// A follower passes an append to Raft without waiting for the earlier appends.
+    AppendsUnordered,
+    /// Followers learn of a commit before the leader's readers do.
+    CommitAnnouncedEarly,
     /// Keys expire by the leader's own clock instead of the quorum's.
     OwnClock,
 

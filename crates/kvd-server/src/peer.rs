@@ -1,5 +1,6 @@
 //! Serves connections from other cluster members, which carry Raft messages, RPCs or proxied clients.
 
+use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
 use std::pin::pin;
@@ -7,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, receive, rpc, send};
+use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, rpc, serve_peer};
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -122,16 +123,12 @@ async fn serve_raft(server: Arc<ServerState>, purpose: Purpose, mut stream: Inco
         return server.backend.wait().await.host().ok_or(ErrorKind::Unsupported)?.serve(stream).await;
     }
 
-    loop {
-        let request = receive(&mut stream, u32::MAX).await?;
+    let partition = if let Purpose::Replicas(partition) = purpose { Some(partition) } else { None };
+    let handle = move |request| match server.backend.get().and_then(|backend| backend.raft_group(partition)) {
+        Some(cluster) => cluster.handle_request(request),
         // Keep the connection open even if the replica is closed. Otherwise the other node would keep reconnecting and
         // repeating the handshake until the replica is reopened.
-        let partition = if let Purpose::Replicas(partition) = purpose { Some(partition) } else { None };
-        let cluster = server.backend.get().and_then(|backend| backend.raft_group(partition));
-        let response = match cluster {
-            Some(cluster) => cluster.handle_request(request).await,
-            None => no_replica(),
-        };
-        send(&mut stream, &response).await?;
-    }
+        None => Box::pin(ready(no_replica())),
+    };
+    serve_peer(stream, &handle).await
 }

@@ -153,7 +153,9 @@ impl Host {
                     responder.respond(quiescence::respond(&request, |partition| self.replica(partition)))
                 }
                 Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
-                    tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });
+                    // Tasks start in any order, so this call must precede the task.
+                    let response = replica.handle_request(request);
+                    tokio::spawn(async move { responder.respond(response.await) });
                 }
                 _ => responder.respond(no_replica()),
             };

@@ -1,8 +1,8 @@
 //! Carries the Raft messages of all partitions over three connections to each other node. Messages that are ready at the same
 //! time share a packet.
 //!
-//! The rules of [`PeerPool`] still apply. Each group has one request of each kind in flight, and a timeout closes neither the
-//! connection nor the attempt to open it.
+//! The rules of [`PeerPool`] still apply. Each group has a bounded number of requests of each kind in flight, which
+//! arrive in order. A timeout closes neither the connection nor the attempt to open it.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvd_journal::GatherBuffer;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
-use tokio::time::timeout;
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::time::{timeout, timeout_at};
 
 use super::locked;
 use crate::net::link::{Links, Purpose};
@@ -23,6 +23,7 @@ use crate::net::rpc::{Flush, RpcConnection};
 use crate::protocol::control::{Peer, SHARING_LEVEL};
 
 /// Requests of this size use the connection for snapshots, so that they do not delay the entries of other partitions.
+/// Such a request goes alone, so that it cannot overtake the requests on the other connection, nor they it.
 const LARGE_BYTES: usize = 256 << 10;
 
 /// The number that addresses a request to the node instead of a partition.
@@ -122,15 +123,36 @@ impl NodePool {
     }
 }
 
-/// The request of one kind that a group has in flight to one member. It outlives a caller that times out.
+/// A request whose response has not arrived yet.
 struct InFlight {
     connection: Arc<RpcConnection>,
     response: oneshot::Receiver<Vec<u8>>,
     /// When to give up on the connection, even if the remote host is reachable.
     overdue: Instant,
+    _slots: OwnedSemaphorePermit,
 }
 
-type Turn = Arc<AsyncMutex<Option<InFlight>>>;
+impl InFlight {
+    async fn discard_response(self) {
+        if timeout_at(self.overdue.into(), self.response).await.is_err() {
+            self.connection.close();
+        }
+    }
+}
+
+/// A caller that waits for a response. If it gives up, its request keeps its slots until the response arrives.
+struct Caller<'p> {
+    pool: &'p NodePool,
+    request: Option<InFlight>,
+}
+
+impl Drop for Caller<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.request.take() {
+            self.pool.runtime.spawn(request.discard_response());
+        }
+    }
+}
 
 /// The transport of one replica.
 pub(super) struct ReplicaTransport {
@@ -140,22 +162,23 @@ pub(super) struct ReplicaTransport {
     level: watch::Receiver<u32>,
     /// The replica's own connections, which it uses until all nodes can share theirs.
     private_pool: Mutex<Option<PeerPool>>,
-    turns: Mutex<Vec<(Arc<str>, Kind, Turn)>>,
+    /// The slots for requests in flight, by address and kind.
+    slots: Mutex<Vec<(Arc<str>, Kind, Arc<Semaphore>)>>,
 }
 
 impl ReplicaTransport {
     pub(super) fn new(pool: &Arc<NodePool>, partition: u16, level: watch::Receiver<u32>) -> ReplicaTransport {
         let private_pool = Mutex::new(Some(PeerPool::new(pool.links.clone(), Some(partition))));
-        ReplicaTransport { pool: Arc::clone(pool), partition, level, private_pool, turns: Mutex::default() }
+        ReplicaTransport { pool: Arc::clone(pool), partition, level, private_pool, slots: Mutex::default() }
     }
 
-    fn turn(&self, address: &str, kind: Kind) -> (Arc<str>, Turn) {
-        let mut turns = locked(&self.turns);
-        let found = turns.iter().position(|(to, of, _)| *of == kind && **to == *address).unwrap_or_else(|| {
-            turns.push((address.into(), kind, Turn::default()));
-            turns.len() - 1
+    fn slots(&self, address: &str, kind: Kind) -> (Arc<str>, Arc<Semaphore>) {
+        let mut slots = locked(&self.slots);
+        let found = slots.iter().position(|(to, of, _)| *of == kind && **to == *address).unwrap_or_else(|| {
+            slots.push((address.into(), kind, Semaphore::new(kind.in_flight_max()).into()));
+            slots.len() - 1
         });
-        (Arc::clone(&turns[found].0), Arc::clone(&turns[found].2))
+        (Arc::clone(&slots[found].0), Arc::clone(&slots[found].2))
     }
 }
 
@@ -168,29 +191,27 @@ impl Transport for ReplicaTransport {
         }
         drop(private_pool);
 
-        let (address, turn) = self.turn(&peer.address, kind);
+        let (address, slots) = self.slots(&peer.address, kind);
         let pool = Arc::clone(&self.pool);
         request.tail().extend(self.partition.to_le_bytes());
+        let is_large = request.len() >= LARGE_BYTES;
+        let needed_slots = if is_large { kind.in_flight_max() } else { 1 };
         let select: fn(&Connections) -> &Connection = match kind {
-            Kind::Log if request.len() < LARGE_BYTES => |connections| &connections.entries,
+            Kind::Log if !is_large => |connections| &connections.entries,
             Kind::Log | Kind::Snapshot => |connections| &connections.bulk,
             _ => |connections| &connections.control,
         };
 
         let exchange = async move {
-            let mut in_flight = turn.lock().await;
-            if let Some(late) = &mut *in_flight
-                && tokio::time::timeout_at(late.overdue.into(), &mut late.response).await.is_err()
-            {
-                late.connection.close();
-            }
-            *in_flight = None;
-
+            let slots = slots.acquire_many_owned(needed_slots as u32).await.expect("the semaphore is never closed");
             let connection = pool.connect(&address, select).await?;
             let response = connection.call_gathered(request).ok_or(ErrorKind::BrokenPipe)?;
+
             let overdue = Instant::now() + within + LATE_MAX;
-            let response = (&mut in_flight.insert(InFlight { connection, response, overdue }).response).await;
-            *in_flight = None;
+            let mut caller = Caller { pool: &pool, request: None };
+            let in_flight = caller.request.insert(InFlight { connection, response, overdue, _slots: slots });
+            let response = (&mut in_flight.response).await;
+            caller.request = None;
             Ok(response.map_err(|_| ErrorKind::BrokenPipe)?.into())
         };
         Box::pin(async move { timeout(within, exchange).await? })

@@ -6,6 +6,7 @@
 //! | `link` | TLS connections, authenticated by the cluster secret |
 //! | `network` | openraft's network traits |
 //! | `peer_pool` | One connection for each member and kind of request |
+//! | `peer_server` | The other end of those connections |
 //! | `peers` | Sends requests, and records what the responses reveal |
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
 //! | `transfer` | Snapshot transfers |
@@ -14,6 +15,7 @@ pub(crate) mod frame;
 pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod peer_pool;
+pub(crate) mod peer_server;
 pub(crate) mod peers;
 pub mod rpc;
 pub(crate) mod transfer;

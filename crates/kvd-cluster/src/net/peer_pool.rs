@@ -1,4 +1,5 @@
-//! Persistent connections to other members, one for each member and kind of request.
+//! Persistent connections to other members, one for each member and kind of request. Requests are pipelined, and their responses
+//! arrive in the same order.
 //!
 //! A task owns each connection, so a caller that times out leaves the connection, or the attempt to open it, intact. The task
 //! discards the late response. If timeouts closed connections, the TLS handshakes of the retries would starve a busy member.
@@ -10,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvd_journal::GatherBuffer;
-use tokio::io::AsyncReadExt as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use crate::net::frame::{receive, send_body};
 use crate::net::link::{Links, Outgoing, Purpose};
@@ -25,6 +26,9 @@ pub(crate) const LATE_MAX: Duration = Duration::from_secs(30);
 
 /// The first and the longest pause between attempts to connect.
 pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(400)];
+
+/// The size of a connection's read buffer. Most responses are smaller, and larger ones bypass it.
+const RESPONSE_BUFFER_BYTES: usize = 256;
 
 /// A pool of connections that sends requests to other members over the network.
 pub struct PeerPool {
@@ -70,7 +74,7 @@ impl PeerPool {
             links,
             purpose,
             address: address.to_owned(),
-            stream: None,
+            in_flight_max: kind.in_flight_max(),
             backoff: BACKOFF[0],
             failure: None,
         };
@@ -105,73 +109,130 @@ struct Connection {
     links: Links,
     purpose: Purpose,
     address: String,
-    stream: Option<Outgoing>,
+    in_flight_max: usize,
     backoff: Duration,
     /// The last connection error. Until the given instant, requests fail immediately with this error.
     failure: Option<(Instant, ErrorKind, String)>,
 }
 
+/// A request whose response has not arrived yet.
+struct Sent<'w> {
+    response: oneshot::Sender<io::Result<Bytes>>,
+    /// When to give up on the connection.
+    overdue: Instant,
+    _slot: SemaphorePermit<'w>,
+}
+
 impl Connection {
     async fn run(mut self, mut queue: mpsc::Receiver<Request>) {
-        while let Some(request) = self.next_request(&mut queue).await {
-            let result = match &self.failure {
+        while let Some(request) = queue.recv().await {
+            let connected = match &self.failure {
                 Some((until, kind, text)) if Instant::now() < *until => Err(io::Error::new(*kind, text.clone())),
-                _ => self.exchange(&request).await.inspect_err(|error| self.back_off(error)),
+                _ => self.connect().await.inspect_err(|error| self.back_off(error)),
             };
+            match connected {
+                Ok(stream) => self.exchange(stream, request, &mut queue).await,
+                // The caller may have timed out.
+                Err(error) => drop(request.response.send(Err(error))),
+            }
+        }
+    }
+
+    async fn connect(&self) -> io::Result<Outgoing> {
+        let _permit = self.links.handshake_permit(&self.address).await;
+        self.links.connect_with_keepalive(&self.address, &self.purpose).await
+    }
+
+    /// Sends `first` and the requests in `queue` until the connection ends. The requests that are then in flight fail.
+    async fn exchange(&mut self, stream: Outgoing, first: Request, queue: &mut mpsc::Receiver<Request>) {
+        let slots = Semaphore::new(self.in_flight_max);
+        let (reader, writer) = tokio::io::split(stream);
+        let (sent, mut in_flight) = mpsc::unbounded_channel();
+        let mut oldest = None;
+
+        let ended = tokio::select! {
+            biased;
+            ended = self.receive_responses(reader, &mut oldest, &mut in_flight) => ended,
+            ended = send_requests(writer, first, queue, &slots, &sent) => ended,
+        };
+
+        let Err(error) = ended else { return };
+        for request in oldest.into_iter().chain(std::iter::from_fn(|| in_flight.try_recv().ok())) {
             // The caller may have timed out.
-            let _ = request.response.send(result);
+            drop(request.response.send(Err(io::Error::new(error.kind(), error.to_string()))));
         }
+        self.back_off(&error);
     }
 
-    async fn next_request(&mut self, queue: &mut mpsc::Receiver<Request>) -> Option<Request> {
-        if let Some(stream) = &mut self.stream {
-            tokio::select! {
+    /// Passes each response to its caller. `oldest` holds the request whose response is next. Returns `Ok` if the other side
+    /// closes the connection while no request is in flight.
+    async fn receive_responses<'w>(
+        &mut self,
+        reader: impl AsyncRead + Unpin,
+        oldest: &mut Option<Sent<'w>>,
+        in_flight: &mut mpsc::UnboundedReceiver<Sent<'w>>,
+    ) -> io::Result<()> {
+        let mut reader = BufReader::with_capacity(RESPONSE_BUFFER_BYTES, reader);
+        loop {
+            *oldest = tokio::select! {
                 biased;
-                // An idle connection only becomes readable when the other side closes it.
-                _ = stream.read_u8() => self.stream = None,
-                request = queue.recv() => return request,
-            }
+                request = in_flight.recv() => request,
+                // Whatever has happened, reading the response of a request in flight reports it.
+                _ = reader.fill_buf() => in_flight.try_recv().ok(),
+            };
+            let Some(overdue) = oldest.as_ref().map(|request| request.overdue) else { return Ok(()) };
+
+            let response = timeout_at(overdue.into(), receive(&mut reader, u32::MAX)).await??;
+            // The caller may have timed out.
+            drop(oldest.take().map(|request| request.response.send(Ok(response))));
+
+            // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
+            // the connection if it does not have the requested replica.
+            self.backoff = BACKOFF[0];
         }
-        queue.recv().await
-    }
-
-    async fn exchange(&mut self, request: &Request) -> io::Result<Bytes> {
-        let stream = match &mut self.stream {
-            Some(stream) => stream,
-            None => {
-                let _permit = self.links.handshake_permit(&self.address).await;
-                self.stream.insert(self.links.connect_with_keepalive(&self.address, &self.purpose).await?)
-            }
-        };
-
-        if request.response.is_closed() {
-            return Ok(Bytes::new());
-        }
-        let exchange = async {
-            send_body(&mut *stream, &request.bytes).await?;
-            receive(stream, u32::MAX).await
-        };
-        let response = timeout(request.within + LATE_MAX, exchange).await??;
-
-        // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
-        // the connection if it does not have the requested replica.
-        self.backoff = BACKOFF[0];
-        Ok(response)
     }
 
     fn back_off(&mut self, error: &io::Error) {
-        self.stream = None;
         self.failure = Some((Instant::now() + self.backoff, error.kind(), error.to_string()));
         self.backoff = BACKOFF[1].min(2 * self.backoff);
     }
 }
 
+/// Sends each request once it has one of the `slots`, unless its caller has given up by then.
+async fn send_requests<'w>(
+    mut writer: impl AsyncWrite + Unpin,
+    first: Request,
+    queue: &mut mpsc::Receiver<Request>,
+    slots: &'w Semaphore,
+    sent: &mpsc::UnboundedSender<Sent<'w>>,
+) -> io::Result<()> {
+    let mut first = Some(first);
+    loop {
+        // A request stays in the queue until it can be sent, so that it does not fail with this connection.
+        let slot = slots.acquire().await.expect("the semaphore is never closed");
+        let next = if first.is_some() { first.take() } else { queue.recv().await };
+        let Some(Request { bytes, within, response }) = next else { return Ok(()) };
+
+        if !response.is_closed() {
+            let overdue = Instant::now() + within + LATE_MAX;
+            sent.send(Sent { response, overdue, _slot: slot }).map_err(|_| ErrorKind::BrokenPipe)?;
+            send_body(&mut writer, &bytes).await?;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use futures_util::future::BoxFuture;
+    use futures_util::stream::{FuturesOrdered, StreamExt as _};
     use tokio::net::TcpListener;
+    use tokio::sync::Barrier;
+    use tokio::task::unconstrained;
 
     use super::*;
     use crate::net::frame::send;
+    use crate::net::peer_server::serve_peer;
+    use crate::net::peers::APPENDS_MAX;
 
     #[tokio::test]
     async fn a_timeout_keeps_the_connection_and_its_late_response_is_discarded() {
@@ -198,5 +259,39 @@ mod tests {
             send(&mut stream, &request).await.unwrap();
         };
         assert_eq!(tokio::join!(ask("next", long), respond).0.unwrap(), "next");
+    }
+
+    #[tokio::test]
+    async fn requests_are_pipelined_and_each_gets_its_own_response() {
+        let links = Links::new(b"secret").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = Peer { address: listener.local_addr().unwrap().to_string() };
+        let pool = PeerPool::new(links.clone(), None);
+
+        // No request gets its response before a whole window of them has arrived.
+        let window = Arc::new(Barrier::new(APPENDS_MAX));
+        let arrived = Mutex::new(Vec::new());
+        let echo = |request: Bytes| -> BoxFuture<'static, Bytes> {
+            arrived.lock().unwrap().push(request[0]);
+            let window = Arc::clone(&window);
+            Box::pin(async move {
+                window.wait().await;
+                request
+            })
+        };
+        let serving = async {
+            let (_, stream) = links.accept(listener.accept().await.unwrap().0).await.unwrap();
+            serve_peer(stream, &echo).await
+        };
+
+        let numbers = Vec::from_iter(0..3 * APPENDS_MAX as u8);
+        let ask = |number: &u8| pool.request(1, &peer, Kind::Log, vec![*number].into(), Duration::from_secs(60));
+        let asking: FuturesOrdered<_> = numbers.iter().map(ask).map(unconstrained).collect();
+        let responses: Vec<u8> = tokio::select! {
+            ended = serving => panic!("{ended:?}"),
+            responses = asking.map(|response| response.unwrap()[0]).collect() => responses,
+        };
+        assert_eq!(responses, numbers);
+        assert_eq!(*arrived.lock().unwrap(), numbers);
     }
 }

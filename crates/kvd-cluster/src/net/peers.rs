@@ -16,9 +16,13 @@ use crate::protocol::wire::{PeerRequest, PeerResponse, ResponseBody};
 use crate::raft::followers::Followers;
 use crate::raft::levels::Levels;
 use crate::runtime::offload::offload_if_large;
+use crate::runtime::rounds::ROUNDS_MAX;
 
 /// A wildcard ID for whichever member listens at an address. No member has this ID.
 pub(crate) const ANY_MEMBER: u64 = 0;
+
+/// The most appends in flight to one follower. Besides its batches, the leader announces commits and proposes control entries.
+pub(crate) const APPENDS_MAX: usize = 4 * ROUNDS_MAX;
 
 /// A pending response.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = io::Result<Bytes>> + Send>>;
@@ -40,10 +44,23 @@ pub enum Kind {
     Reads(usize),
 }
 
+impl Kind {
+    /// Returns how many requests of this kind may await their responses from one member. A request counts until its response
+    /// arrives, even if its caller has given up.
+    pub(crate) fn in_flight_max(self) -> usize {
+        match self {
+            Kind::Log => APPENDS_MAX,
+            Kind::Reads(_) => ROUNDS_MAX,
+            Kind::Heartbeat | Kind::Snapshot | Kind::Change | Kind::Health => 1,
+        }
+    }
+}
+
 /// The transport for requests to other members.
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::handle_request`](crate::Cluster::handle_request). It
-    /// is sent at most once.
+    /// is sent at most once. Requests of one kind arrive in the order in which their futures are first polled, unless a
+    /// connection fails.
     fn request(&self, to: u64, peer: &Peer, kind: Kind, request: GatherBuffer, within: Duration) -> ResponseFuture;
 
     /// Makes the next requests to a member resolve its address and connect again.

@@ -1,15 +1,18 @@
 //! Handles the requests of other members.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, poll_immediate};
+use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
 use kvd_types::Effect;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
+use tokio::task::unconstrained;
 
 use crate::clock::peer_clocks::wall_ms;
 use crate::cluster::{Cluster, stopped};
@@ -23,6 +26,7 @@ use crate::protocol::types::{Proposal, Types, Vote};
 use crate::protocol::wire::{AllocatedId, Append, Enter, PeerRequest, PeerResponse, ResponseBody, Status};
 use crate::runtime::offload::{offload, offload_if_large};
 use crate::runtime::throttle::wait_for_snapshots;
+use crate::runtime::turns::Turn;
 
 /// Returns the response of a node that does not hold the replica for which a request is meant.
 pub fn no_replica() -> Bytes {
@@ -34,28 +38,32 @@ fn respond(member: u64, body: ResponseBody, status: Option<Status>) -> Bytes {
 }
 
 impl Cluster {
-    /// Responds to another member's request.
-    pub fn handle_request(self: &Arc<Self>, request: Bytes) -> BoxFuture<'_, Bytes> {
+    /// Responds to another member's request. Appends reach Raft in the order of the calls, however their futures are polled.
+    pub fn handle_request(self: &Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let request = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
+        let is_ordered = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat != Some(true));
+        let turn = if is_ordered { self.append_order.next_turn() } else { Turn::default() };
+
+        let cluster = Arc::clone(self);
         Box::pin(async move {
-            let request = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
             let is_heartbeat = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
             let result = match request {
                 // Abort when the member stops, because a pending request keeps its directory locked.
                 Ok(request) => tokio::select! {
                     biased;
-                    result = self.dispatch(request) => result,
-                    () = self.has_left() => Err(stopped()),
+                    result = cluster.dispatch(request, turn) => result,
+                    () = cluster.has_left() => Err(stopped()),
                 },
                 Err(error) => Err(error),
             };
 
-            let status = (is_heartbeat || result.is_err()).then(|| self.status());
-            respond(self.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
+            let status = (is_heartbeat || result.is_err()).then(|| cluster.status());
+            respond(cluster.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
         })
     }
 
     /// The futures of rare requests are boxed, because every replicated entry allocates and moves this one.
-    async fn dispatch(self: &Arc<Self>, request: PeerRequest) -> io::Result<ResponseBody> {
+    async fn dispatch(self: &Arc<Self>, request: PeerRequest, turn: Turn) -> io::Result<ResponseBody> {
         if let Some(halt) = self.halt() {
             return Err(io::Error::other(halt));
         }
@@ -65,10 +73,10 @@ impl Cluster {
                 Some(read_index) => read_index,
                 None => {
                     self.reads().confirm().await.map_err(io::Error::other)?;
-                    self.read_context.read_index()
+                    self.read_context.read_index(report.member)
                 }
             },
-            PeerRequest::Append(append) => self.append(append).await?,
+            PeerRequest::Append(append) => self.append(append, turn).await?,
             PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
                 if self.has_removed(candidate.id()).await =>
             {
@@ -142,7 +150,7 @@ impl Cluster {
         self.raft.server_metrics().borrow_watched().vote
     }
 
-    async fn append(&self, append: Append) -> io::Result<ResponseBody> {
+    async fn append(&self, append: Append, mut turn: Turn) -> io::Result<ResponseBody> {
         let has_quorum = append.has_quorum == Some(true);
         let mut request = offload_if_large(append.bytes(), || append.into_request())?;
         let has_entries = !request.entries.is_empty();
@@ -150,13 +158,24 @@ impl Cluster {
             wait_for_snapshots(&self.engine, self.election_timeout / 2).await;
         }
 
+        if !failpoint!(AppendsUnordered) {
+            turn.wait().await;
+        }
         self.check_leader(WireVote::from(&request.vote), has_quorum)?;
         let ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         check_contiguous(ids.clone().map(|id| id.index()))?;
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
 
         self.reserve(&mut request).await?;
-        let response = self.call_raft(self.raft.append_entries(request)).await?;
+
+        // The first poll queues the request for Raft. The next append can then follow, so that one fsync covers both.
+        let mut appending = pin!(self.call_raft(self.raft.append_entries(request)));
+        let early_response = unconstrained(poll_immediate(&mut appending)).await;
+        drop(turn);
+        let response = match early_response {
+            Some(response) => response?,
+            None => appending.await?,
+        };
 
         if response.is_ok() {
             self.leader_contact.note();

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
+
 use crate::protocol::control::LogPosition;
 use crate::protocol::wire::Status;
 
@@ -27,6 +29,10 @@ pub(crate) struct Follower {
     renewed: Option<Instant>,
     /// The time at which the leader sent the newest node heartbeat that the follower accepted.
     pub(crate) accepted_node_heartbeat: Option<Instant>,
+    /// How long the latest Raft heartbeat took. The follower answers it without waiting for its disk.
+    pub(crate) round_trip: Option<Duration>,
+    /// The highest read index that the follower has received. Its reads wait until it learns that this entry is committed.
+    pub(crate) awaited_commit: watch::Sender<u64>,
     /// Set by `Followers::note_lost_log`.
     pub(crate) has_lost_log: bool,
     /// The ID of another member that now responds at the follower's address.
@@ -45,6 +51,14 @@ impl Follower {
         if self.has_acknowledged(term, index) {
             self.renewed = self.renewed.max(Some(sent));
         }
+    }
+
+    pub(crate) fn await_commit(&self, index: u64) {
+        self.awaited_commit.send_if_modified(|awaited| {
+            let is_higher = index > *awaited;
+            *awaited = index.max(*awaited);
+            is_higher
+        });
     }
 
     /// Records an accepted node heartbeat, which also confirms the follower's last status.

@@ -10,7 +10,7 @@
 //!
 //! In a cluster of three, the leader and the requesting follower form a quorum, so one round trip is enough.
 //!
-//! This is correct only because no follower learns of a commit before it is visible on the leader (see `network`).
+//! This is correct only because no follower learns of a commit before it is visible on the leader (see `appends`).
 //! Otherwise a read on the leader could return older data than an earlier read on a follower.
 //!
 //! | Module | Contents |
@@ -19,7 +19,7 @@
 
 mod coalescer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -85,8 +85,6 @@ struct ReadIndexClient {
 
 #[derive(Default)]
 struct Others {
-    /// A coalescer of term requests for each other member.
-    term_requests: BTreeMap<u64, Arc<RequestCoalescer>>,
     /// The members that responded first to the last confirmation.
     first: Vec<u64>,
     confirmations: u64,
@@ -124,8 +122,7 @@ impl Reads {
             let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
             let members = applier.members();
 
-            // Check both: openraft tracks leadership transfers, which end a lease, but it also counts the requests that
-            // `network` answers without sending them.
+            // Check both: openraft tracks leadership transfers, which end a lease, and `followers` tracks lost logs.
             let holds = |id: &u64| {
                 *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease))
             };
@@ -157,15 +154,18 @@ impl ReadContext {
             return Some(ResponseBody::NotLeader);
         }
         let is_quorum = self.applier.members().is_quorum(&BTreeSet::from([member, self.log.id()]));
-        (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.read_index())
+        (is_quorum && !self.peers.followers.has_lost_log(member)).then(|| self.read_index(member))
     }
 
-    /// Returns the read index. The time is read first, so that it is never newer than the revision.
-    pub(crate) fn read_index(&self) -> ResponseBody {
+    /// Returns the read index for `follower`, and has its commit announced to that follower at once. The time is read first, so
+    /// that it is never newer than the revision.
+    pub(crate) fn read_index(&self, follower: u64) -> ResponseBody {
         self.applier.time.refresh();
         let now_ms = self.engine.readers_now().wall_ms();
         let revision = self.engine.revision().0;
-        let index = self.applier.visible().borrow().at.index;
+        let index = self.applier.last_applied().index;
+
+        self.peers.followers.with(follower, |follower| follower.await_commit(index));
         ResponseBody::ReadIndex(ReadIndex { revision, now_ms, index })
     }
 
@@ -191,10 +191,8 @@ impl ReadIndexClient {
         let mut others: Vec<u64> = members.ids().filter(|id| *id != local_id && members.votes(*id)).collect();
         let mut later = self.sort(&mut others);
 
-        let request = |id: u64| {
-            let term_requests = self.term_requests(id);
-            async move { (id, term_requests.wait().await) }
-        };
+        let client = &*self;
+        let request = |id: u64| async move { (id, client.request_term(id).await) };
 
         let mut pending: FuturesUnordered<_> = others.into_iter().map(request).collect();
         let mut confirmed = BTreeSet::from([local_id]);
@@ -230,30 +228,10 @@ impl ReadIndexClient {
         let mut others = self.others();
         others.confirmations += 1;
         if others.confirmations % TO_ALL == 1 {
-            // Forget members that have been removed.
-            others.term_requests.retain(|id, _| members.contains(id));
             return Vec::new();
         }
         members.sort_by_key(|id| !others.first.contains(id));
         members.split_off(members.len().div_ceil(2))
-    }
-
-    /// Returns the coalescer of term requests for member `id`.
-    fn term_requests(self: &Arc<ReadIndexClient>, id: u64) -> Arc<RequestCoalescer> {
-        let start = || {
-            // A strong reference would form a cycle.
-            let client = Arc::downgrade(self);
-            Arc::new(RequestCoalescer::start(move || {
-                let client = client.upgrade();
-                async move {
-                    match client {
-                        Some(client) => client.request_term(id).await,
-                        None => Err(ClusterError::NotLeader),
-                    }
-                }
-            }))
-        };
-        Arc::clone(self.others().term_requests.entry(id).or_insert_with(start))
     }
 
     async fn request_term(&self, id: u64) -> Outcome {

@@ -1,5 +1,5 @@
-//! Batches the small requests of one worker thread to one other node. One batch is in flight at a time, and requests that arrive
-//! meanwhile form the next batch. So every request is answered by a message that was sent after it was made.
+//! Batches the small requests of one worker thread to one other node. Requests that arrive while a batch is in flight form the next
+//! batch, so every request is answered by a message that was sent after it was made. Between distant nodes, the batches overlap.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_cluster::rpc::RpcPool;
+use kvd_cluster::{Finished, Rounds};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, Interval};
+use tokio::time::Instant;
 
 use super::node::Node;
 use super::rpc::{Batch, Group, RpcOutcome, encode_request};
 use crate::util::every;
 
-/// How often a batch in flight is checked. It is also the least time after which a batch counts as late.
+/// How often the oldest batch in flight is checked. It is also the least time after which a batch counts as late.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 /// The round trip time that is assumed after a failure.
@@ -25,18 +26,22 @@ type Waiter<B> = oneshot::Sender<<B as Batch>::Reply>;
 
 pub(super) struct Batcher<B: Batch> {
     queue: RefCell<Vec<(B::Item, Waiter<B>)>>,
+    /// The waiters of each batch in flight, by the batch's number.
+    sent: RefCell<BTreeMap<u64, Vec<Waiter<B>>>>,
     arrived: Notify,
+    /// Whether every request wakes the task, and not only the first in the queue.
+    is_overlapping: Cell<bool>,
     /// The smoothed round trip time.
     round_trip: Cell<Duration>,
-    /// Whether the batch in flight is late.
+    /// Whether the oldest batch in flight is late.
     is_late: Cell<bool>,
 }
 
 impl<B: Batch> Batcher<B> {
     /// Spawns the task that sends the batches. It runs for as long as the worker thread.
     pub(super) fn start(node: &Arc<Node>, pool: &Rc<RpcPool>, address: &str) -> Rc<Batcher<B>> {
-        let (queue, arrived, round_trip, is_late) = Default::default();
-        let batcher = Rc::new(Batcher { queue, arrived, round_trip, is_late });
+        let (queue, sent, arrived, is_overlapping, round_trip, is_late) = Default::default();
+        let batcher = Rc::new(Batcher { queue, sent, arrived, is_overlapping, round_trip, is_late });
         tokio::task::spawn_local(Rc::clone(&batcher).run(Arc::clone(node), Rc::clone(pool), address.to_owned()));
         batcher
     }
@@ -46,7 +51,7 @@ impl<B: Batch> Batcher<B> {
         let (waiter, reply) = oneshot::channel();
         let mut queue = self.queue.borrow_mut();
         if !self.is_late.get() {
-            if queue.is_empty() {
+            if queue.is_empty() || self.is_overlapping.get() {
                 self.arrived.notify_one();
             }
             queue.push((item, waiter));
@@ -62,49 +67,72 @@ impl<B: Batch> Batcher<B> {
     async fn run(self: Rc<Self>, node: Arc<Node>, pool: Rc<RpcPool>, address: String) {
         // One timer serves all batches, because setting an earlier timer can cost a system call.
         let mut checks = every(CHECK_PERIOD);
+        let mut rounds = Rounds::default();
+        let mut batches_sent = 0;
         loop {
-            while self.queue.borrow().is_empty() {
-                self.arrived.notified().await;
+            if rounds.may_start() && !self.queue.borrow().is_empty() {
+                let count = self.queue.borrow().len().min(B::ITEMS_MAX);
+                let (items, waiters): (Vec<_>, Vec<_>) = self.queue.borrow_mut().drain(..count).unzip();
+                batches_sent += 1;
+                self.sent.borrow_mut().insert(batches_sent, waiters);
+                rounds.start(self.exchange(&pool, &address, batches_sent, items));
             }
 
-            let count = self.queue.borrow().len().min(B::ITEMS_MAX);
-            let (items, mut waiters): (Vec<_>, Vec<_>) = self.queue.borrow_mut().drain(..count).unzip();
-            let request = encode_request(Group::Nodes, None, &B::of(items));
-            let sent = Instant::now();
-            let replies = tokio::select! {
+            let oldest_start = rounds.oldest_start();
+            let has_requests = !self.queue.borrow().is_empty();
+            self.is_overlapping.set(rounds.can_overlap());
+            tokio::select! {
                 biased;
-                replies = call::<B>(&pool, &address, request) => replies,
-                () = self.wait_until_lost(&node, &address, &mut checks, &mut waiters) => {
-                    pool.forget(&address);
-                    None
+                finished = rounds.next(has_requests) => {
+                    if let Some(Finished { has_succeeded, took }) = finished {
+                        self.note_round_trip(if has_succeeded { took } else { FAILED_ROUND_TRIP });
+                    }
                 }
-            };
-            let took = if replies.is_some() { sent.elapsed() } else { FAILED_ROUND_TRIP };
-            self.round_trip.set((3 * self.round_trip.get() + took) / 4);
-            self.is_late.set(false);
-            for (waiter, reply) in waiters.into_iter().zip(replies.into_iter().flatten()) {
-                if let Some(reply) = reply {
-                    // The client may have disconnected.
-                    drop(waiter.send(reply));
+                () = self.arrived.notified(), if oldest_start.is_none() || self.is_overlapping.get() => {}
+                _ = checks.tick(), if oldest_start.is_some() => {
+                    if node.map.load().is_lost(&address) {
+                        pool.forget(&address);
+                        rounds.clear();
+                        self.fail_all();
+                        self.note_round_trip(FAILED_ROUND_TRIP);
+                    } else if B::FAILS_IF_LATE && oldest_start.is_some_and(|start| self.is_overdue(start)) {
+                        self.is_late.set(true);
+                        self.fail_all();
+                    }
                 }
             }
         }
     }
 
-    /// Waits until the node is unreachable. Fails all requests earlier if their batch is late.
-    async fn wait_until_lost(&self, node: &Node, address: &str, checks: &mut Interval, waiters: &mut Vec<Waiter<B>>) {
-        let late = Instant::now() + CHECK_PERIOD + 2 * self.round_trip.get().min(FAILED_ROUND_TRIP / 4);
-        loop {
-            checks.tick().await;
-            if node.map.load().is_lost(address) {
-                return self.queue.borrow_mut().clear();
-            }
-            if B::FAILS_IF_LATE && Instant::now() >= late {
-                self.is_late.set(true);
-                waiters.clear();
-                self.queue.borrow_mut().clear();
+    /// Sends the batch with this number, and passes the replies to its waiters. Returns whether the node has responded.
+    async fn exchange(&self, pool: &RpcPool, address: &str, number: u64, items: Vec<B::Item>) -> bool {
+        let request = encode_request(Group::Nodes, None, &B::of(items));
+        let replies = call::<B>(pool, address, request).await;
+        let has_responded = replies.is_some();
+
+        let waiters = self.sent.borrow_mut().remove(&number).unwrap_or_default();
+        for (waiter, reply) in waiters.into_iter().zip(replies.into_iter().flatten()) {
+            if let Some(reply) = reply {
+                // The client may have disconnected.
+                drop(waiter.send(reply));
             }
         }
+        has_responded
+    }
+
+    fn note_round_trip(&self, took: Duration) {
+        self.round_trip.set((3 * self.round_trip.get() + took) / 4);
+        self.is_late.set(false);
+    }
+
+    fn is_overdue(&self, start: Instant) -> bool {
+        start.elapsed() >= CHECK_PERIOD + 2 * self.round_trip.get().min(FAILED_ROUND_TRIP / 4)
+    }
+
+    /// Fails the requests that are queued or in flight.
+    fn fail_all(&self) {
+        self.sent.borrow_mut().clear();
+        self.queue.borrow_mut().clear();
     }
 }
 

@@ -1,0 +1,203 @@
+//! Overlapping rounds. A *round* is a request to other members that serves all callers who were waiting when it started, such as a
+//! batch of commits or a confirmation of reads. If only one round were in flight, a caller would wait for the end of the current
+//! round, and then for its own.
+//!
+//! Each round costs CPU time, so rounds overlap only as far as that shortens the wait:
+//!
+//! - Between members that are close together, rounds do not overlap.
+//! - Otherwise they are spread over the round trip. Without such spacing, a burst of callers would fill all slots at once.
+//! - The time that a round takes beyond the round trip is spent on processors and disks, where more rounds only lengthen the
+//!   queues. The spacing grows with that time.
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The most rounds in flight.
+pub(crate) const ROUNDS_MAX: usize = kvd_engine::GROUPS_MAX;
+
+/// The most rounds that start within one round trip. The other slots are for rounds that take longer.
+const ROUNDS_PER_ROUND_TRIP: u32 = 6;
+
+/// The shortest spacing of overlapping rounds. Below this round trip time, rounds do not overlap.
+const SPACING_MIN: Duration = Duration::from_micros(400);
+
+/// The round trip time is the shortest sample of the current and the previous period of this length.
+const SAMPLING_PERIOD: Duration = Duration::from_secs(1);
+
+/// The rounds in flight. Each is a future that returns whether it has succeeded, and that runs only during [`Rounds::next`].
+pub struct Rounds<F: Future> {
+    in_flight: FuturesOrdered<F>,
+    /// The start of each round in flight, oldest first.
+    starts: VecDeque<Instant>,
+    /// The smoothed duration of a round.
+    latency: Duration,
+    /// The shortest round trips of the previous and the current period.
+    round_trips: [Option<Duration>; 2],
+    period_start: Instant,
+    timer: Pin<Box<Sleep>>,
+}
+
+/// The outcome of a round.
+pub struct Finished {
+    pub has_succeeded: bool,
+    pub took: Duration,
+}
+
+impl<F: Future<Output = bool>> Default for Rounds<F> {
+    fn default() -> Rounds<F> {
+        let now = Instant::now();
+        Rounds {
+            in_flight: FuturesOrdered::new(),
+            starts: VecDeque::new(),
+            latency: Duration::ZERO,
+            round_trips: [None; 2],
+            period_start: now,
+            timer: Box::pin(sleep_until(now)),
+        }
+    }
+}
+
+impl<F: Future<Output = bool>> Rounds<F> {
+    /// Returns the number of rounds in flight.
+    pub fn count(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// Returns when the oldest round in flight has started.
+    pub fn oldest_start(&self) -> Option<Instant> {
+        self.starts.front().copied()
+    }
+
+    /// Returns whether a round may start now.
+    pub fn may_start(&self) -> bool {
+        self.starts.is_empty() || self.next_start().is_some_and(|start| start <= Instant::now())
+    }
+
+    /// Returns whether another round can start before one of those in flight ends.
+    pub fn can_overlap(&self) -> bool {
+        self.next_start().is_some()
+    }
+
+    fn next_start(&self) -> Option<Instant> {
+        let newest_start = *self.starts.back().filter(|_| self.count() < ROUNDS_MAX)?;
+        let round_trip = self.round_trips.into_iter().flatten().min().filter(|shortest| *shortest >= SPACING_MIN)?;
+
+        let processing = self.latency.saturating_sub(round_trip);
+        let spacing = SPACING_MIN.max(round_trip / ROUNDS_PER_ROUND_TRIP).max(processing / 2);
+        Some(newest_start + spacing)
+    }
+
+    pub fn start(&mut self, round: F) {
+        self.in_flight.push_back(round);
+        self.starts.push_back(Instant::now());
+    }
+
+    /// Abandons all rounds in flight.
+    pub fn clear(&mut self) {
+        self.in_flight = FuturesOrdered::new();
+        self.starts.clear();
+    }
+
+    /// Waits until the oldest round ends. If callers are waiting, it also returns `None` once another round may start. This is
+    /// cancel safe.
+    ///
+    /// The timer can be a millisecond late, which is a whole round trip between zones. The owner must therefore also check
+    /// [`may_start`](Rounds::may_start) when a caller arrives.
+    pub async fn next(&mut self, has_callers: bool) -> Option<Finished> {
+        let next_start = self.next_start().filter(|_| has_callers);
+        if let Some(next_start) = next_start.filter(|start| *start != self.timer.deadline()) {
+            self.timer.as_mut().reset(next_start);
+        }
+
+        tokio::select! {
+            biased;
+            Some(has_succeeded) = self.in_flight.next() => Some(self.finish(has_succeeded)),
+            () = &mut self.timer, if next_start.is_some() => None,
+            else => pending().await,
+        }
+    }
+
+    fn finish(&mut self, has_succeeded: bool) -> Finished {
+        let took = self.starts.pop_front().expect("each round has a start").elapsed();
+        if has_succeeded {
+            // One stalled round must not stop the overlap for long.
+            let sample = took.min(2 * self.latency);
+            self.latency = if self.latency.is_zero() { took } else { (7 * self.latency + sample) / 8 };
+            self.note_round_trip(took);
+        }
+        Finished { has_succeeded, took }
+    }
+
+    /// Records an upper bound of the round trip time. Rounds that also wait for disks need such samples from other requests.
+    pub(crate) fn note_round_trip(&mut self, sample: Duration) {
+        let now = Instant::now();
+        let period = now - self.period_start;
+        if period >= SAMPLING_PERIOD {
+            let previous = self.round_trips[1].filter(|_| period < 2 * SAMPLING_PERIOD);
+            self.round_trips = [previous, None];
+            self.period_start = now;
+        }
+
+        let current = &mut self.round_trips[1];
+        *current = Some(current.map_or(sample, |shortest| shortest.min(sample)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    type TimedRounds = Rounds<BoxFuture<'static, bool>>;
+
+    fn round(duration: Duration) -> BoxFuture<'static, bool> {
+        let end = sleep_until(Instant::now() + duration);
+        Box::pin(async move {
+            end.await;
+            true
+        })
+    }
+
+    /// Starts rounds of `duration` whenever it may, for ten times that long. Returns the most rounds in flight in the second half.
+    async fn most_in_flight(rounds: &mut TimedRounds, round_trip: Duration, duration: Duration) -> usize {
+        let begun = Instant::now();
+        let mut most = 0;
+        while begun.elapsed() < 10 * duration {
+            if rounds.may_start() {
+                rounds.start(round(duration));
+            }
+            if begun.elapsed() > 5 * duration {
+                most = most.max(rounds.count());
+            }
+            rounds.note_round_trip(round_trip);
+            rounds.next(true).await;
+        }
+        most
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_overlap_only_as_far_as_the_network_causes_their_latency() {
+        let ms = Duration::from_millis;
+        for (round_trip, duration, expected) in
+            [(SPACING_MIN / 2, ms(60), 1), (ms(60), ms(60), 6), (ms(60), ms(80), ROUNDS_MAX), (ms(2), ms(122), 3)]
+        {
+            let most = most_in_flight(&mut Rounds::default(), round_trip, duration).await;
+            assert_eq!(most, expected, "rounds of {duration:?} with a round trip of {round_trip:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_begin_to_overlap_when_the_members_move_apart() {
+        let far = SAMPLING_PERIOD / 2;
+        let mut rounds = Rounds::default();
+        rounds.note_round_trip(Duration::ZERO);
+        assert!(most_in_flight(&mut rounds, far, far).await > 1);
+    }
+}
