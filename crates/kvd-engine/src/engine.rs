@@ -6,6 +6,7 @@ use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 use crate::command::read;
 use crate::command::read::Found;
 use crate::commit::queue::{Batch, Queue};
+use crate::commit::sequencer::EarlierGroups;
 use crate::commit::waiting::Halt;
 use crate::index::{Index, Newest};
 use crate::memory::policy::MemoryPolicy;
@@ -158,10 +159,21 @@ impl Engine {
         }
     }
 
-    /// Seals the current commit group and returns its last revision and its batches in order. Only the consumer of the
-    /// commit queue may call this.
+    /// Seals the current commit group and returns its last revision and its new batches in order. Earlier groups that are not
+    /// visible yet become part of this one. Only the consumer of the commit queue may call this.
     pub fn seal(&self) -> (Revision, Vec<Batch>) {
-        let (sealed, batches) = self.0.sequencer.seal(&mut Queue::default(), None);
+        self.seal_with(EarlierGroups::Merge)
+    }
+
+    /// Like [`seal`](Engine::seal), but each earlier group can still become visible on its own.
+    ///
+    /// Panics if more than [`GROUPS_MAX`](crate::GROUPS_MAX) groups would be in flight.
+    pub fn seal_overlapping(&self) -> (Revision, Vec<Batch>) {
+        self.seal_with(EarlierGroups::Keep)
+    }
+
+    fn seal_with(&self, earlier: EarlierGroups) -> (Revision, Vec<Batch>) {
+        let (sealed, batches) = self.0.sequencer.seal(earlier, &mut Queue::default(), None);
         self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
     }

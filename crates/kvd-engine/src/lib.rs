@@ -67,7 +67,7 @@
 //! VISIBLE (see `clocks`).
 //!
 //! **Version retention.** A *read point* is a revision at which a reader may still read: a transaction's pin, VISIBLE,
-//! or the end of the group being synced. A version with revision `a` that was replaced at revision `b` is pruned when
+//! or the end of a group in flight. A version with revision `a` that was replaced at revision `b` is pruned when
 //! no read point lies in `a..b`. Any future read point is either a current one or at least LAST, so it cannot need a
 //! pruned version. Keys with retained versions are pruned again when the oldest read point advances (see `version_gc`).
 //! With history on, a fixed number of older versions also stays, even for deleted keys (see `history`).
@@ -127,10 +127,11 @@
 //!
 //! # Replication
 //!
-//! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader, [`Engine::seal`]
-//! returns the new commits, and [`Engine::publish_committed`] makes them visible once a quorum has them on disk. If that can no
-//! longer happen, [`Engine::discard_uncommitted`] discards them and their revisions are reused. The store is then a follower and
-//! receives commits through [`Engine::apply`].
+//! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader,
+//! [`Engine::seal_overlapping`] returns the new commits as a group, and [`Engine::publish_committed`] makes them visible once a
+//! quorum has them on disk. Up to [`GROUPS_MAX`] groups are in flight, and they become visible in order (see `groups`). If a group
+//! can no longer commit, [`Engine::discard_uncommitted`] discards it and all later commits, and their revisions are reused. The
+//! store is then a follower and receives commits through [`Engine::apply`].
 //!
 //! # Watches
 //!
@@ -182,7 +183,7 @@ pub use commit::change_feed::{Change, NotRetained};
 pub use commit::last_attempt::LastAttempt;
 pub use commit::position::Position;
 pub use commit::queue::Batch;
-pub use commit::sequencer::{Visibility, Writer};
+pub use commit::sequencer::{GROUPS_MAX, Visibility, Writer};
 pub use commit::timelines::Timelines;
 pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;

@@ -18,7 +18,7 @@ use crate::commit::history_range::History;
 use crate::commit::position::Position;
 use crate::commit::queue::{LaneWriter, Mark};
 use crate::commit::recent_strings::RecentStrings;
-use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
+use crate::commit::sequencer::{INITIAL_PINS, Sequencer, UNPINNED_POINTS_MAX};
 use crate::commit::timelines::Timelines;
 use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
@@ -302,7 +302,8 @@ impl Engine {
         let (reader, trash) = self.0.collector.join();
         let counters = self.0.registry.counters();
         let access_log = self.0.eviction.join();
-        let points = ReadPoints { points: Vec::with_capacity(INITIAL_PINS + 2), ..ReadPoints::default() };
+        let points =
+            ReadPoints { points: Vec::with_capacity(INITIAL_PINS + UNPINNED_POINTS_MAX), ..ReadPoints::default() };
         let number = self.0.workers.fetch_add(1, atomic::Ordering::Relaxed); // Relaxed: any number is correct
 
         Worker {

@@ -2,7 +2,9 @@
 //! the discarded commits, in keys, sizes and history, also after further commits. `tests/shuttle` covers concurrent
 //! readers and writers.
 
-use kvd_engine::{Batch, Config, Engine, Visibility, Worker};
+use std::collections::VecDeque;
+
+use kvd_engine::{Batch, Config, Engine, GROUPS_MAX, Visibility, Worker};
 use kvd_failpoints::{Fault, inject};
 use kvd_testkit::collections::random_edits;
 use kvd_types::*;
@@ -97,7 +99,7 @@ fn check_discard(seed: u64) {
     let reference = open(Visibility::WhenDurable);
     let mut worker = engine.worker();
     let mut reference_worker = reference.worker();
-    let mut lost: Vec<Batch> = Vec::new();
+    let mut in_flight: VecDeque<(Revision, Vec<Batch>)> = VecDeque::new();
     let mut follow = |batches: &[Batch]| {
         for batch in batches {
             reference.apply(&mut reference_worker, batch.revision, &batch.effects()).unwrap();
@@ -108,19 +110,21 @@ fn check_discard(seed: u64) {
 
     for _ in 0..random.random_range(0..30) {
         engine.execute(&mut worker, &any_command_or_edit(&mut random)).unwrap();
-        if random.random_ratio(1, 6) {
-            let (sealed, batches) = engine.seal();
-            lost.extend(batches);
-            if random.random_bool(0.6) {
-                engine.make_visible(sealed);
-                follow(&std::mem::take(&mut lost));
-            }
+        if random.random_ratio(1, 3) && in_flight.len() < GROUPS_MAX {
+            in_flight.push_back(engine.seal_overlapping());
+        }
+        if random.random_ratio(1, 6)
+            && let Some((sealed, batches)) = in_flight.pop_front()
+        {
+            engine.make_visible(sealed);
+            follow(&batches);
         }
         if random.random_ratio(1, 8) {
             engine.maintain(&mut worker);
         }
     }
 
+    let lost: Vec<Batch> = in_flight.into_iter().flat_map(|(_, batches)| batches).collect();
     engine.discard_uncommitted(&mut worker, &lost);
     assert_eq!(observable_state(&engine, &mut worker), follow(&[]), "seed {seed}");
 

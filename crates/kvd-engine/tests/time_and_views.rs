@@ -4,10 +4,11 @@
 //! counted until it is swept, and the journal queue must replay to the stored data. Index segments are tiny, so that
 //! keys move often.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvd_engine::{Config, Engine, Update, View, Visibility, Worker};
+use kvd_engine::{Config, Engine, GROUPS_MAX, Update, View, Visibility, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
@@ -15,21 +16,44 @@ use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Set { key: u8, size: usize, ttl: Ttl },
-    MultiSet { keys: Vec<u8>, ttl: Ttl },
-    Delete { key: u8 },
-    MultiDelete { keys: Vec<u8> },
-    Tick { ms: u64 },
+    Set {
+        key: u8,
+        size: usize,
+        ttl: Ttl,
+    },
+    MultiSet {
+        keys: Vec<u8>,
+        ttl: Ttl,
+    },
+    Delete {
+        key: u8,
+    },
+    MultiDelete {
+        keys: Vec<u8>,
+    },
+    Tick {
+        ms: u64,
+    },
     Sweep,
     Clear,
     Rekey,
     Maintain,
     BeginView,
-    EndView { nth: usize },
+    EndView {
+        nth: usize,
+    },
     BeginUpdate,
-    ReadInUpdate { key: u8 },
-    CommitUpdate { key: u8 },
-    Seal,
+    ReadInUpdate {
+        key: u8,
+    },
+    CommitUpdate {
+        key: u8,
+    },
+    /// Seals a group, which absorbs the earlier ones unless it overlaps them.
+    Seal {
+        overlaps: bool,
+    },
+    /// Makes the oldest group visible.
     Sync,
 }
 
@@ -69,12 +93,12 @@ struct World {
     /// The state at each revision, needed because commits can become visible later.
     history: Vec<State>,
     now_ms: u64,
-    /// The time at which the newest group of commits was sealed. `readers_ms` is the time that readers use for expiry.
-    sealed_ms: u64,
+    /// The time that readers use for expiry.
     readers_ms: u64,
     /// Whether a rehash may be in progress.
     is_rekeying: bool,
-    sealed: usize,
+    /// The last revision of each group in flight, and the time of its seal.
+    groups: VecDeque<(usize, u64)>,
     visible: usize,
     views: Vec<(View, State, u64)>,
     update: Option<(Update, State, u64, Reads)>,
@@ -95,10 +119,9 @@ impl World {
             state: State::new(),
             history: vec![State::new()],
             now_ms: 0,
-            sealed_ms: 0,
             readers_ms: 0,
             is_rekeying: false,
-            sealed: 0,
+            groups: VecDeque::new(),
             visible: 0,
             views: Vec::new(),
             update: None,
@@ -276,10 +299,15 @@ impl World {
                     self.committed();
                 }
             }
-            Step::Seal => {
-                let (revision, batches) = self.engine.seal();
-                self.sealed = revision.0 as usize;
-                self.sealed_ms = self.now_ms;
+            Step::Seal { overlaps } => {
+                let overlaps = *overlaps && self.groups.len() < GROUPS_MAX;
+                let (revision, batches) = if overlaps { self.engine.seal_overlapping() } else { self.engine.seal() };
+                let sealed = revision.0 as usize;
+                self.groups.retain(|(last, _)| overlaps && *last < sealed);
+                if sealed > self.visible {
+                    self.groups.push_back((sealed, self.now_ms));
+                }
+
                 for batch in batches {
                     assert_eq!(batch.revision.0, self.replayed_revision + 1, "the journal has no gap");
                     self.replayed_revision = batch.revision.0;
@@ -288,14 +316,12 @@ impl World {
                     }
                     self.journal.extend(batch.effects());
                 }
-                assert_eq!(self.replayed, self.history[self.sealed], "the journal must replay to the stored data");
+                assert_eq!(self.replayed, self.history[sealed], "the journal must replay to the stored data");
             }
-            Step::Sync if self.durable => {
-                self.engine.make_visible(Revision(self.sealed as u64));
-                if self.sealed > self.visible {
-                    self.visible = self.sealed;
-                    self.readers_ms = self.sealed_ms;
-                }
+            Step::Sync if let Some((last, sealed_ms)) = self.groups.pop_front() => {
+                self.engine.make_visible(Revision(last as u64));
+                self.visible = last;
+                self.readers_ms = sealed_ms;
             }
             Step::EndView { .. } | Step::Sync => {}
         }
@@ -395,7 +421,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::BeginUpdate),
         2 => (0..KEYS).prop_map(|key| Step::ReadInUpdate { key }),
         1 => (0..KEYS).prop_map(|key| Step::CommitUpdate { key }),
-        2 => Just(Step::Seal),
+        1 => Just(Step::Seal { overlaps: false }),
+        4 => Just(Step::Seal { overlaps: true }),
         2 => Just(Step::Sync),
     ]
 }
@@ -413,11 +440,54 @@ proptest! {
         // Once no reader uses an older revision, no old versions may remain.
         world.views.clear();
         world.update = None;
-        world.step(&Step::Seal);
+        world.step(&Step::Seal { overlaps: false });
         world.step(&Step::Sync);
         world.step(&Step::Maintain);
         let totals = world.engine.stats().totals;
         prop_assert_eq!(totals.retired_bytes, 0);
         prop_assert!(history > 0 || totals.history_bytes == 0, "{totals:?}");
+    }
+}
+
+/// Renews a key in time with the second of two groups, which is sealed after the key's first TTL has ended.
+fn renew_in_a_later_group() {
+    let set = |key, ttl| Step::Set { key, size: 1, ttl };
+    let seal = || Step::Seal { overlaps: true };
+    let first_ttl = [set(0, Ttl::Ms(10)), seal(), Step::Sync];
+    let two_groups = [set(1, Ttl::None), seal(), set(0, Ttl::Ms(100)), Step::Tick { ms: 20 }, seal()];
+
+    let mut world = World::new(true, 0);
+    for step in first_ttl.iter().chain(&two_groups).chain(&[Step::Sync, Step::Sync]) {
+        world.step(step);
+    }
+}
+
+#[test]
+fn a_key_that_a_later_group_renews_never_expires() {
+    renew_in_a_later_group();
+}
+
+#[test]
+fn detects_readers_using_the_time_of_the_latest_seal() {
+    inject(Some(Fault::ReadersAtLatestSeal));
+    let outcome = std::panic::catch_unwind(renew_in_a_later_group);
+    inject(None);
+    assert!(outcome.is_err());
+}
+
+#[test]
+fn each_of_the_most_groups_in_flight_shows_its_version_of_a_hot_key() {
+    let mut world = World::new(true, 0);
+    for size in 0..GROUPS_MAX {
+        for size in [100 + size, size] {
+            world.step(&Step::Set { key: 0, size, ttl: Ttl::None });
+        }
+        world.step(&Step::Seal { overlaps: true });
+    }
+    assert_eq!(world.groups.len(), GROUPS_MAX);
+
+    for _ in 0..GROUPS_MAX {
+        world.step(&Step::Set { key: 0, size: 200, ttl: Ttl::None });
+        world.step(&Step::Sync);
     }
 }

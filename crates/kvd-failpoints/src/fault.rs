@@ -146,6 +146,8 @@ pub enum Fault {
     BaseJudgedByOwnClock,
     /// Discarding commits does not undo patches.
     DiscardSkipsPatches,
+    /// The reader time moves to the time of the latest seal, and not to that of the group that has become visible.
+    ReadersAtLatestSeal,
 
     // Bugs in the hot paths of kvd-engine. `is_injected` treats every fault from here on as one of them.
     /// A commit gets its revision outside the sequencer lock and publishes it later.
@@ -156,8 +158,10 @@ pub enum Fault {
     RevisionBeforeOld,
     /// The atomic stores to slots and to the visible revision use Relaxed ordering instead of Release.
     RelaxedPublish,
-    /// Pruning ignores the read point of the group that is being synced.
+    /// Pruning ignores the read points of the groups in flight.
     PruneIgnoresSealed,
+    /// Pruning ignores the read points of all groups in flight except the latest.
+    PruneIgnoresEarlierGroups,
     /// A read-write transaction locks only its write set.
     ReadSetUnlocked,
     /// A multi-key commit publishes each key separately.

@@ -29,7 +29,7 @@ pub(crate) use self::journaled::Extent;
 use self::journaled::Journaled;
 use self::skipped::Skipped;
 use crate::commit::queue::{Batch, Queue};
-use crate::commit::sequencer::Sequencer;
+use crate::commit::sequencer::{EarlierGroups, Sequencer};
 use crate::stats::WatchStats;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
@@ -288,7 +288,7 @@ impl ChangeFeed {
     pub(crate) fn relay(&self, sequencer: &Sequencer) -> usize {
         // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
         let mut state = lock(&self.state);
-        let (sealed, batches) = sequencer.seal(&mut state.spare, None);
+        let (sealed, batches) = sequencer.seal(EarlierGroups::Merge, &mut state.spare, None);
         sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         sequencer.make_visible(sealed);
 

@@ -70,7 +70,7 @@ pub(crate) struct Clocks {
 /// Clock state protected by the sequencer lock.
 #[derive(Default)]
 pub(crate) struct LockedClockState {
-    /// The store's time when the group that is being synced was sealed.
+    /// The store's time when the latest group was sealed.
     pub(crate) sealed: Now,
     /// While the time is frozen, the time that the store would have otherwise.
     pub(crate) delayed: Option<Now>,
@@ -157,16 +157,11 @@ impl Clocks {
         self.readers.store(self.now());
     }
 
-    /// Records the time at which a commit group is sealed. Requires the sequencer lock.
-    pub(crate) fn seal(&self, state: &mut LockedClockState) {
-        state.sealed = self.now();
-    }
-
-    /// Advances the reader time once the sealed group is durable. Call it under the sequencer lock after storing
-    /// VISIBLE, so that a reader that loads this time also sees the group's commits.
-    pub(crate) fn advance_reader_time(&self, state: &mut LockedClockState, is_all_visible: bool) {
+    /// Advances the reader time once a group is durable. Call it under the sequencer lock after storing VISIBLE, so that a
+    /// reader that loads this time also sees the group's commits.
+    pub(crate) fn advance_reader_time(&self, state: &mut LockedClockState, now: Now) {
         state.is_detached = false;
-        self.readers.store(if is_all_visible { self.now() } else { state.sealed });
+        self.readers.store(now);
     }
 
     /// Returns the number of system clock changes that invalidated relative TTLs on disk.

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | LAST | The newest commit | Every commit |
 //! | VISIBLE | The newest commit that readers see | Every commit, or the flusher with [`Visibility::WhenDurable`] |
-//! | SEALED | The last commit of the group being synced | The flusher |
+//! | SEALED | The last commit of the latest group (see `groups`) | The flusher |
 //! | NOW | The store's monotonic and system time | `tick` |
 //!
 //! These values are stored with Release under the lock and loaded with Acquire outside it, so a thread that sees commit
@@ -15,24 +15,32 @@ mod access;
 mod committing;
 mod exclusion;
 mod following;
+mod groups;
 mod sizes;
 
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use kvd_failpoints::failpoint;
 use kvd_types::{Database, Error, Now, ReadOnly, Revision};
 
 pub use self::access::Writer;
 use self::exclusion::Exclusion;
+pub(crate) use self::groups::EarlierGroups;
+pub use self::groups::GROUPS_MAX;
+use self::groups::Group;
 use self::sizes::Sizes;
 use crate::commit::clocks::{Clocks, LockedClockState};
-use crate::commit::queue::{Batch, Lanes, Queue};
+use crate::commit::queue::{Lanes, Queue};
 use crate::index::{HistoryLimits, Horizon, ReadPoints};
-use crate::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, injectable, lock};
+use crate::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, lock};
 use crate::txn::pinned::Pinned;
 
 /// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
 pub(crate) const INITIAL_PINS: usize = 64;
+
+/// The most read points that are not pins: VISIBLE, and the end of each group in flight.
+pub(crate) const UNPINNED_POINTS_MAX: usize = 1 + GROUPS_MAX;
 
 /// The point at which a commit becomes visible to readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,6 +105,8 @@ struct State {
     time: LockedClockState,
     read_only: Option<Arc<ReadOnly>>,
     exclusion: Exclusion,
+    /// The groups that are sealed but not visible, oldest first.
+    groups: ArrayVec<Group, GROUPS_MAX>,
 }
 
 /// A guard for the sequencer lock.
@@ -128,6 +138,7 @@ impl Sequencer {
             time: LockedClockState::default(),
             read_only: None,
             exclusion: Exclusion::default(),
+            groups: ArrayVec::new(),
         };
 
         Sequencer {
@@ -356,48 +367,6 @@ impl Sequencer {
         // If another thread added a block first, the unused block is freed here, outside the lock.
     }
 
-    /// Seals the next group of commits to sync, and returns its last revision and its batches. `spare` is an empty
-    /// queue that is swapped with the live one; frequent callers should reuse it. A journal also passes empty `lanes`, which
-    /// receive the group's other commits.
-    pub(crate) fn seal(&self, spare: &mut Queue, lanes: Option<&mut Lanes>) -> (Revision, Vec<Batch>) {
-        if spare.is_nearly_full() {
-            *spare = Queue::with_block();
-        }
-
-        let mut seq = self.enter();
-        seq.state.sealed = seq.state.last;
-        self.clocks.seal(&mut seq.state.time);
-        let sealed = Revision(seq.state.sealed);
-        std::mem::swap(&mut seq.state.queue, spare);
-        if let Some(lanes) = lanes {
-            std::mem::swap(&mut seq.state.lanes, lanes);
-        }
-        self.is_queue_short.store(false, Ordering::Relaxed); // Relaxed: the flag only suggests growing the queue
-        drop(seq);
-
-        (sealed, spare.take_all())
-    }
-
-    /// Injected bug: also makes visible the commits that arrived while the group was being synced.
-    pub(crate) fn make_all_visible(&self) {
-        let mut seq = self.enter();
-        self.visible.store(seq.state.last, Ordering::Release); // Release: pairs with the load in `visible`
-        self.clocks.advance_reader_time(&mut seq.state.time, true);
-    }
-
-    /// Returns the last revision of the most recently sealed group (SEALED).
-    pub(crate) fn sealed(&self) -> Revision {
-        Revision(self.enter().state.sealed)
-    }
-
-    /// Returns the number of queued commits, given that the latest group ends at `sealed`.
-    pub(crate) fn queued_after(&self, sealed: Revision) -> u64 {
-        let seq = self.enter();
-        // The group may have been discarded in the meantime.
-        let is_empty = seq.state.queue.is_empty() && seq.state.lanes.are_empty();
-        if is_empty { 0 } else { seq.state.last - sealed.0.min(seq.state.sealed) }
-    }
-
     /// Initializes the sequencer after recovery, with all recovered commits visible. Must be called before the store is
     /// shared.
     pub(crate) fn resume(&self, last: Revision, now: Now) {
@@ -412,22 +381,6 @@ impl Sequencer {
         self.last.store(last.0, Ordering::Release);
         self.visible.store(last.0, Ordering::Release); // Release: pairs with the load in `visible`
         self.clocks.resume(now);
-    }
-
-    /// Reports that the commits up to `revision` are durable. They become visible only when the entire sealed group is
-    /// durable.
-    pub(crate) fn make_visible(&self, revision: Revision) {
-        let mut seq = self.enter();
-        assert!(revision.0 <= seq.state.sealed, "only sealed commits can be durable");
-        if revision.0 < seq.state.sealed {
-            return; // part of a group cannot become visible, because its intermediate versions may be pruned
-        }
-
-        if revision > self.visible() {
-            self.visible.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `visible`
-            let is_all_visible = seq.is_all_visible();
-            self.clocks.advance_reader_time(&mut seq.state.time, is_all_visible);
-        }
     }
 }
 
@@ -467,22 +420,32 @@ impl SequencerGuard<'_> {
     /// If `points` is too small, the lock is released while it grows. The later read points are equally valid as long
     /// as the key's bucket stays locked.
     pub(crate) fn read_points(mut self, points: &mut ReadPoints) {
-        // Make space for the pins plus VISIBLE and SEALED.
-        while points.points.capacity() < self.state.pins.len() + 2 {
+        while points.points.capacity() < self.state.pins.len() + UNPINNED_POINTS_MAX {
             let sequencer = self.sequencer;
-            let needed = self.state.pins.len() + 2;
+            let needed = self.state.pins.len() + UNPINNED_POINTS_MAX;
             drop(self);
             points.points = Vec::with_capacity(2 * needed);
             self = sequencer.enter();
         }
 
         let visible = self.sequencer.visible().0;
-        let sealed = if failpoint!(PruneIgnoresSealed) { visible } else { self.state.sealed.max(visible) };
         points.points.clear();
-        points.points.extend(self.state.pins.iter().map(|pin| pin.revision.0));
-        for point in [visible, sealed] {
-            if let Err(at) = points.points.binary_search(&point) {
-                points.points.insert(at, point);
+        points.points.push(visible);
+        if !failpoint!(PruneIgnoresSealed) {
+            points.points.extend(self.state.groups.iter().map(|group| group.last));
+        }
+        if failpoint!(PruneIgnoresEarlierGroups) {
+            points.points.retain(|point| [visible, self.state.sealed].contains(point));
+        }
+
+        // There can be many pins, so insert the other points among them.
+        if !self.state.pins.is_empty() {
+            let unpinned: ArrayVec<u64, UNPINNED_POINTS_MAX> = points.points.drain(..).collect();
+            points.points.extend(self.state.pins.iter().map(|pin| pin.revision.0));
+            for point in unpinned {
+                if let Err(at) = points.points.binary_search(&point) {
+                    points.points.insert(at, point);
+                }
             }
         }
 

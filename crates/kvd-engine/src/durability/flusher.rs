@@ -27,6 +27,7 @@ use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
 use crate::commit::queue::Batch;
+use crate::commit::sequencer::EarlierGroups;
 use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
 use crate::durability::disk_usage;
@@ -109,7 +110,8 @@ impl Journal {
         now_ms: u64,
         must_sync: bool,
     ) -> Result<Flushed, JournalError> {
-        let (_, batches) = store.sequencer.seal(&mut writer_state.spare, Some(&mut writer_state.spare_lanes));
+        let lanes = Some(&mut writer_state.spare_lanes);
+        let (_, batches) = store.sequencer.seal(EarlierGroups::Merge, &mut writer_state.spare, lanes);
         let batch_bytes: u64 = batches.iter().map(Batch::memory_bytes).sum();
         let (runs, lane_bytes) = writer_state.spare_lanes.merge(batches.into_iter().map(into_journal).collect());
         let commits = runs.iter().map(|run| run.commits().count()).sum::<u64>() as usize;

@@ -122,8 +122,14 @@ impl Engine {
         self.parts().sequencer.last()
     }
 
+    /// Returns the number of commits that wait for the next [`seal`](Engine::seal).
+    pub fn unsealed_commits(&self) -> u64 {
+        let sequencer = &self.parts().sequencer;
+        sequencer.queued_after(sequencer.sealed())
+    }
+
     /// Publishes commits that a quorum has accepted, first to readers and then to watches. `decided` must be the
-    /// complete result of the latest [`seal`](Engine::seal).
+    /// oldest group in flight, complete.
     pub fn publish_committed(&self, decided: Vec<Batch>) {
         let store = self.parts();
         let Some(newest) = decided.last().map(|batch| batch.revision) else { return };

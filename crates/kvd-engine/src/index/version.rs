@@ -232,7 +232,7 @@ impl Change {
 /// A copy of the state that decides which versions must be kept.
 #[derive(Default)]
 pub(crate) struct ReadPoints {
-    /// The sorted revisions at which readers may still read: the pins, SEALED and VISIBLE.
+    /// The sorted revisions at which readers may still read: the pins, VISIBLE and the ends of the groups in flight.
     pub(crate) points: Vec<u64>,
     pub(crate) visible: u64,
     /// The number of older versions kept per key, whether or not a reader needs them.

@@ -68,6 +68,46 @@ fn hot_key() {
     }
 }
 
+/// Writes one key while three groups are in flight, as on the leader of a cluster.
+fn hot_key_in_overlapping_groups() {
+    let (engine, mut batches) = open_with_x();
+    let writer = spawn(&engine, |client| {
+        client.set(X, 2);
+        client.set(X, 3);
+        client.delete(X);
+        client.set(X, 4);
+        client.set(X, 5);
+    });
+    let proposer = spawn(&engine, |client| {
+        let groups = [(); 3].map(|()| client.engine.seal_overlapping());
+        let mut batches = Vec::new();
+        let mut seen = Vec::new();
+        for (sealed, group) in groups {
+            batches.extend(group);
+            client.engine.make_visible(sealed);
+            seen.push(Seen { revision: sealed.0, keys: [(X, client.get(X))].into_iter().collect() });
+        }
+        (batches, seen)
+    });
+    let reader = spawn(&engine, |client| {
+        let view = client.engine.view().unwrap();
+        let seen = client.look(&view, &[X]);
+        drop(view);
+        client.maintain();
+        [seen, client.multi_get(&[X])]
+    });
+
+    writer.join().unwrap();
+    let (proposed, at_visible) = proposer.join().unwrap();
+    let viewed = reader.join().unwrap();
+    batches.extend(proposed);
+
+    let journal = Journal::after(&engine, batches);
+    for seen in at_visible.iter().chain(&viewed) {
+        journal.check(seen);
+    }
+}
+
 /// Checks that gets of a key that always exists never miss it and never go backwards.
 fn get_beside_overwrites() {
     let (engine, mut batches) = open_with_x();
@@ -154,6 +194,16 @@ fn multi_get_beside_visible() {
 #[test]
 fn readers_see_exactly_the_durable_state_of_a_hot_key() {
     passes(hot_key);
+}
+
+#[test]
+fn readers_see_exactly_the_state_of_each_overlapping_group() {
+    passes(hot_key_in_overlapping_groups);
+}
+
+#[test]
+fn detects_pruning_that_ignores_earlier_groups() {
+    catches(Fault::PruneIgnoresEarlierGroups, hot_key_in_overlapping_groups);
 }
 
 #[test]

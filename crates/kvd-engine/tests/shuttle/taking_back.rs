@@ -26,13 +26,14 @@ fn open_with_both() -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// Publishes the commits made so far, discards any later ones, and then applies `others` from a new leader. Returns the
-/// published batches.
-fn discard_second_group(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
-    let (sealed, decided) = client.engine.seal();
+/// Publishes the first of three groups in flight, discards all later commits, and then applies `others` from a new leader. Returns
+/// the published batches.
+fn discard_later_groups(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
+    let (sealed, decided) = client.engine.seal_overlapping();
+    let (_, mut lost) = client.engine.seal_overlapping();
     client.engine.make_visible(sealed);
 
-    let (_, lost) = client.engine.seal();
+    lost.extend(client.engine.seal_overlapping().1);
     client.engine.discard_uncommitted(&mut client.worker, &lost);
     assert_eq!(client.engine.revision(), sealed);
 
@@ -57,7 +58,7 @@ fn writes_beside_taking_back() {
         try_all(client, &[Command::Set(put(X, 2)), multi_set, Command::Delete(Delete::new(key(Y)))]);
     });
     let discarder =
-        spawn(&engine, |client| discard_second_group(client, &[&[effect(Y, 10), effect(4, 10)], &[effect(X, 11)]]));
+        spawn(&engine, |client| discard_later_groups(client, &[&[effect(Y, 10), effect(4, 10)], &[effect(X, 11)]]));
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y, 3]), client.multi_get(&[4, X])]);
 
     writer.join().unwrap();
@@ -89,7 +90,7 @@ fn a_pass_beside_discarding() {
             assert!(matches!(result, Ok(_) | Err(Error::OutcomeUnknown)), "{result:?}");
         });
     });
-    let discarder = spawn(&engine, move |client| discard_second_group(client, &[&[effect(x, 10)]]));
+    let discarder = spawn(&engine, move |client| discard_later_groups(client, &[&[effect(x, 10)]]));
     let reader = spawn(&engine, move |client| client.multi_get(&[x, y, 3]));
 
     writer.join().unwrap();
@@ -105,7 +106,7 @@ fn a_clear_taken_back() {
         try_all(client, &[Command::Set(put(X, 2)), Command::Clear, Command::Set(put(3, 3)), Command::Set(put(X, 4))]);
         client.engine.maintain(&mut client.worker);
     });
-    let discarder = spawn(&engine, |client| discard_second_group(client, &[&[effect(Y, 10)], &[effect(3, 11)]]));
+    let discarder = spawn(&engine, |client| discard_later_groups(client, &[&[effect(Y, 10)], &[effect(3, 11)]]));
     let reader = spawn(&engine, |client| {
         let view = client.engine.view().unwrap();
         [client.look(&view, &[X, Y, 3]), client.multi_get(&[3, X])]
@@ -170,7 +171,7 @@ fn an_answer_beside_taking_back() {
             && block_on(client.engine.reached(client.worker.position())).is_ok()
     });
     let discarder = spawn(&engine, |client| {
-        let decided = discard_second_group(client, &[&[effect(Y, 10)]]);
+        let decided = discard_later_groups(client, &[&[effect(Y, 10)]]);
         let (sealed, others) = client.engine.seal();
         client.engine.make_visible(sealed);
         decided.into_iter().chain(others).collect::<Vec<_>>()

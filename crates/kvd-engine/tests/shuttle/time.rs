@@ -141,6 +141,32 @@ fn renewed_before_a_sync() {
     reader.join().unwrap();
 }
 
+/// Like `renewed_before_a_sync`, but the renewal may be in the second of two groups in flight.
+fn renewed_in_a_later_group() {
+    let engine = open(Visibility::WhenDurable, 1);
+    Client::new(&engine).try_set(put_until(X, 1, END_MS)).unwrap();
+    engine.make_visible(engine.seal().0);
+    Client::new(&engine).set(X + 1, 1);
+
+    let writer = spawn(&engine, |client| {
+        client.set(X, 2);
+        client.engine.tick(END_MS);
+    });
+    let proposer = spawn(&engine, |client| {
+        for sealed in [(); 2].map(|()| client.engine.seal_overlapping().0) {
+            client.engine.make_visible(sealed);
+        }
+    });
+    let reader = spawn(&engine, |client| {
+        assert!(client.get_once(X).is_some(), "a key that was renewed in time was missing");
+        assert!(client.multi_get(&[X]).of(X).is_some(), "a key that was renewed in time was missing in a multi-get");
+    });
+
+    for thread in [writer, proposer, reader] {
+        thread.join().unwrap();
+    }
+}
+
 /// Races a relative TTL with a system clock change. Either the journalled expiry uses the new clock, or the store must
 /// know that the times on disk are outdated.
 fn given_while_the_clock_is_set() {
@@ -207,6 +233,16 @@ fn a_key_that_is_renewed_in_time_never_misses() {
 #[test]
 fn a_key_that_is_renewed_before_a_sync_never_misses() {
     passes(renewed_before_a_sync);
+}
+
+#[test]
+fn a_key_that_is_renewed_in_a_later_group_never_misses() {
+    passes(renewed_in_a_later_group);
+}
+
+#[test]
+fn detects_readers_using_the_time_of_the_latest_seal() {
+    catches(Fault::ReadersAtLatestSeal, renewed_in_a_later_group);
 }
 
 #[test]

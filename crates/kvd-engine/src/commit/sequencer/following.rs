@@ -89,6 +89,7 @@ impl Sequencer {
         let visible = self.visible().0;
         seq.state.last = visible;
         seq.state.sealed = visible;
+        seq.state.groups.clear();
 
         for (database, sizes) in cleared {
             seq.set_sizes(*database, *sizes);
