@@ -34,6 +34,8 @@ pub struct Timings {
     pub fsyncs: Option<Buckets>,
     /// `None` on a standalone server.
     pub raft_commits: Option<Buckets>,
+    /// `None` on a standalone server.
+    pub overlapping_batches: Option<u64>,
     /// `None` on an in-memory server.
     pub snapshots: Option<Buckets>,
 }
@@ -237,7 +239,8 @@ impl Text {
         }
     }
 
-    fn timings(&mut self, Timings { operations, errors, closings, fsyncs, raft_commits, snapshots }: &Timings) {
+    fn timings(&mut self, timings: &Timings) {
+        let Timings { operations, errors, closings, fsyncs, raft_commits, overlapping_batches, snapshots } = timings;
         let labels = |timing: &OperationTimings| [("protocol", timing.protocol), ("operation", timing.operation)];
         if !operations.is_empty() {
             self.family("kvd_requests_total", COUNTER, "Requests by Redis command or REST operation.");
@@ -262,6 +265,12 @@ impl Text {
         self.family(name, COUNTER, "Connections that the server closed for a limit.");
         for (reason, count) in closings {
             self.sample(name, &[("reason", reason)], count);
+        }
+
+        if let Some(count) = overlapping_batches {
+            let name = "kvd_raft_overlapping_batches_total";
+            self.family(name, COUNTER, "Batches that the leader proposed while an earlier one was in flight.");
+            self.sample(name, &[], count);
         }
 
         for (name, help, buckets) in [

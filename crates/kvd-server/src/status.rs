@@ -2,11 +2,12 @@
 
 use std::borrow::Cow;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 
 use kvd_engine::MemoryPolicy;
 use kvd_rest::body::{ClientMemoryStats, InfoAnswer, InfoLimits, MemoryHolder, StatsAnswer};
 use kvd_rest::metrics::{Buckets, OperationTimings, Timings};
-use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
+use kvd_store::timing::{Distribution, FSYNCS, OVERLAPPING_BATCHES, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Access, Backend, CLIENTS, PEERS, Principal, TRANSACTIONS, every};
 
 use crate::activity::{INTERVAL, Protocol};
@@ -81,6 +82,8 @@ pub(crate) fn timings(server: &ServerState, backend: &Backend) -> Timings {
         closings: closings::totals(),
         fsyncs: is_durable.then(|| buckets(&FSYNCS.read())),
         raft_commits: backend.member().map(|_| buckets(&RAFT_COMMITS.read())),
+        // Relaxed: the count is only a statistic.
+        overlapping_batches: backend.member().map(|_| OVERLAPPING_BATCHES.load(Ordering::Relaxed)),
         snapshots: is_durable.then(|| buckets(&SNAPSHOTS.read())),
     }
 }

@@ -133,6 +133,10 @@ impl LeaderClock {
         self.wanted_ms() > self.limit_ms
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.frozen_until.is_some()
+    }
+
     /// Returns whether the time grant is due for renewal. The caller decides whether anything needs the clock to keep
     /// running.
     pub(crate) fn needs_grant(&self) -> bool {
@@ -144,15 +148,18 @@ impl LeaderClock {
         self.frozen_until.is_some() && until_ms > self.limit_ms
     }
 
-    /// Returns the time grant to include in the next log entry. Only one proposal may be in flight.
-    pub(crate) fn propose(&mut self) -> u64 {
-        let until_ms = if self.frozen_until.is_some() { self.limit_ms } else { self.wanted_ms() + GRANT_MS };
+    /// Returns the time grant to include in the next log entry. `is_alone` says that no other proposal is in flight.
+    ///
+    /// Only such a proposal lowers the grant, so the grants in flight never decrease. Otherwise the commit of an earlier, higher
+    /// grant would let the clock run past the grant that ends up in the log.
+    pub(crate) fn propose(&mut self, is_alone: bool) -> u64 {
+        let until_ms = if self.is_frozen() && is_alone { self.limit_ms } else { self.wanted_ms() + GRANT_MS };
         // The entry may commit without this member learning of it, so a lower time grant takes effect immediately.
         self.limit_ms = self.limit_ms.min(until_ms);
         until_ms
     }
 
-    /// Records that the proposal in flight has committed.
+    /// Records that the oldest proposal in flight has committed.
     pub(crate) fn granted(&mut self, until_ms: u64) {
         if self.frozen_until.is_none() {
             self.limit_ms = until_ms;

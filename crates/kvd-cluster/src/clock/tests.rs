@@ -1,10 +1,11 @@
 //! Checks the rules of the cluster's time, in examples and in a model that explores every order of events. The model runs the
-//! real `LeaderClock` through failovers, leadership transfers, and proposals that commit after their leader is gone.
+//! real `LeaderClock` through failovers, leadership transfers, overlapping proposals, and proposals that commit after their
+//! leader is gone.
 
 mod idle;
 mod last_attempt;
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 
 use super::*;
 
@@ -12,11 +13,15 @@ const STEP_MS: u64 = GRANT_MS / 2;
 const BEGIN_MS: u64 = 10 * GRANT_MS;
 const END_MS: u64 = BEGIN_MS + 7 * STEP_MS;
 
+/// The most proposals in flight.
+const PROPOSALS_MAX: usize = 2;
+
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
     None,
     JumpsToTheGrant,
     IgnoresTheGrant,
+    LowersAnOverlappingGrant,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -24,8 +29,8 @@ struct State {
     /// Real time, which all system clocks and monotonic clocks show.
     real_ms: u64,
     leader: Option<LeaderClock>,
-    /// The leader's time and the time grant in the log entry that is being replicated.
-    proposed: Option<(u64, u64)>,
+    /// The leader's time and the time grant in each log entry that is being replicated, oldest first.
+    proposed: VecDeque<(u64, u64)>,
     grant: Grant,
     /// The latest cluster time that any client has observed through key expiry.
     seen_ms: u64,
@@ -40,7 +45,7 @@ impl State {
     }
 
     fn commit(&mut self) {
-        let (now_ms, until_ms) = self.proposed.take().unwrap();
+        let (now_ms, until_ms) = self.proposed.pop_front().unwrap();
         self.grant = Grant { now_ms, until_ms, applied: self.at() };
         if let Some(clock) = &mut self.leader {
             clock.granted(until_ms);
@@ -66,7 +71,7 @@ impl State {
                 }
             });
         }
-        if self.proposed.is_some() {
+        if !self.proposed.is_empty() {
             step(&State::commit);
         }
 
@@ -74,7 +79,7 @@ impl State {
             let at = self.at();
             let agreed = Some(self.real_ms);
             let agreed = match bug {
-                Bug::None => agreed,
+                Bug::None | Bug::LowersAnOverlappingGrant => agreed,
                 Bug::JumpsToTheGrant => agreed.max(Some(self.grant.until_ms)),
                 // The buggy leader relies on its own system clock, which may be one step behind real time.
                 Bug::IgnoresTheGrant => Some(self.real_ms - STEP_MS),
@@ -82,15 +87,16 @@ impl State {
             if self.elections < 3 && (self.grant.has_passed(at, agreed) || bug == Bug::IgnoresTheGrant) {
                 step(&|next| {
                     next.leader = Some(LeaderClock::start(self.grant, at, agreed));
-                    next.proposed = None;
+                    next.proposed.clear();
                     next.elections = self.elections + 1;
                 });
             }
             return successors;
         };
 
-        if self.proposed.is_none() {
-            step(&|next| next.proposed = Some((clock.now_ms(), next.leader.as_mut().unwrap().propose())));
+        if self.proposed.len() < PROPOSALS_MAX {
+            let is_alone = self.proposed.is_empty() || bug == Bug::LowersAnOverlappingGrant;
+            step(&|next| next.proposed.push_back((clock.now_ms(), next.leader.as_mut().unwrap().propose(is_alone))));
         }
         step(&|next| next.leader.as_mut().unwrap().freeze(Duration::from_millis(2 * STEP_MS)));
         step(&|next| next.leader = None);
@@ -119,7 +125,8 @@ impl State {
 /// Returns all violations that some order of events leads to.
 fn explore(bug: Bug) -> HashSet<&'static str> {
     let grant = Grant { now_ms: BEGIN_MS, until_ms: BEGIN_MS, applied: Duration::from_millis(BEGIN_MS) };
-    let first = State { real_ms: BEGIN_MS, leader: None, proposed: None, grant, seen_ms: 0, lag_ms: 0, elections: 0 };
+    let proposed = VecDeque::new();
+    let first = State { real_ms: BEGIN_MS, leader: None, proposed, grant, seen_ms: 0, lag_ms: 0, elections: 0 };
     let mut seen = HashSet::new();
     let mut open = vec![first];
     let mut violations = HashSet::new();
@@ -147,20 +154,21 @@ fn no_order_of_failovers_and_transfers_expires_a_key_early_or_revives_it() {
 fn the_model_finds_injected_bugs() {
     assert!(explore(Bug::JumpsToTheGrant).contains("a key expires early"));
     assert!(explore(Bug::IgnoresTheGrant).contains("an expired key comes back"));
+    assert!(explore(Bug::LowersAnOverlappingGrant).contains("an expired key comes back"));
 }
 
 #[test]
 fn a_successor_need_not_wait_after_a_transfer() {
     let ms = Duration::from_millis;
     let mut clock = LeaderClock::start(Grant { now_ms: 5_000, until_ms: 5_000, applied: ms(0) }, ms(0), None);
-    let until_ms = clock.propose();
+    let until_ms = clock.propose(true);
     clock.granted(until_ms);
     clock.advance(ms(100), None);
     assert!(!Grant { now_ms: 5_000, until_ms, applied: ms(0) }.has_passed(ms(100), Some(5_100)));
 
     clock.freeze(ms(1_000));
     assert!(clock.must_lower(until_ms));
-    let lowered = Grant { now_ms: clock.now_ms(), until_ms: clock.propose(), applied: ms(101) };
+    let lowered = Grant { now_ms: clock.now_ms(), until_ms: clock.propose(true), applied: ms(101) };
     assert!(lowered.has_passed(ms(101), None));
 }
 
@@ -211,7 +219,7 @@ fn an_idle_leader_runs_past_the_logged_grant_and_its_next_entry_covers_that_time
     assert_eq!((clock.now_ms(), clock.is_held()), (7_000, true));
 
     clock.extend(clock.idle_limit_ms());
-    let until_ms = clock.propose();
+    let until_ms = clock.propose(true);
     clock.advance(ms(20_000), None);
     assert_eq!((clock.now_ms(), until_ms), (15_000, 15_000));
 }

@@ -184,9 +184,14 @@ impl Timekeeper {
         is_used && state.leader.as_ref().is_some_and(needs)
     }
 
-    /// Returns the time grant to include in the leader's next log entry.
-    pub(crate) fn propose(&self) -> Option<u64> {
-        self.state().leader.as_mut().map(LeaderClock::propose)
+    /// Returns the time grant to include in the leader's next log entry. `is_alone` says that no other entry is in flight.
+    pub(crate) fn propose(&self, is_alone: bool) -> Option<u64> {
+        self.state().leader.as_mut().map(|clock| clock.propose(is_alone))
+    }
+
+    /// Returns whether a leadership transfer has stopped the clock.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.state().leader.as_ref().is_some_and(LeaderClock::is_frozen)
     }
 
     /// Stops the clock during a leadership transfer, for at most `duration`.

@@ -29,7 +29,7 @@ use futures_util::Stream;
 use futures_util::stream::{self, TryStreamExt as _};
 use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
 use kvd_types::Revision;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use self::inbox::{Command, Inbox};
 use self::outline::Outline;
@@ -73,8 +73,6 @@ struct Parts {
     state: Mutex<State>,
     /// Notified when `durable` advances or the log fails. Used with the `state` mutex.
     advanced: Condvar,
-    /// Notified when entries are added.
-    extended: Notify,
     /// The index up to which entries are no longer sent to followers, because they are being purged.
     cutoff: watch::Sender<u64>,
 }
@@ -151,7 +149,6 @@ impl Log {
             reported_term,
             state: Mutex::new(state),
             advanced: Condvar::new(),
-            extended: Notify::new(),
             cutoff: watch::Sender::new(0),
         }));
 
@@ -190,17 +187,6 @@ impl Log {
 
     pub(crate) fn last(&self) -> Option<LogPosition> {
         self.state().last
-    }
-
-    /// Waits until the log has an entry after `index`.
-    pub(crate) async fn wait_beyond(&self, index: u64) {
-        loop {
-            let extended = self.0.extended.notified();
-            if self.last().is_some_and(|last| last.index > index) {
-                return;
-            }
-            extended.await;
-        }
     }
 
     /// Returns the index of the last purged entry.

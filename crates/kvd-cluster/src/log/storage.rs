@@ -104,7 +104,7 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let reservation = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(proposal) => proposal.take_reservation(),
+            EntryPayload::Normal(proposal) => proposal.note_appended(),
             _ => None,
         };
         let appended: Vec<Entry> = entries.into_iter().collect();
@@ -121,8 +121,6 @@ impl RaftLogStorage<Types> for Log {
             state.newest.push_back(entry.clone());
         }
         self.send(Command::Append { entries, done: callback });
-        drop(state);
-        self.0.extended.notify_waiters();
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `appends` | Pipelines the appends to one follower, and announces commits |
 //! | `frame` | Message framing |
 //! | `link` | TLS connections, authenticated by the cluster secret |
 //! | `network` | openraft's network traits |
@@ -11,6 +12,7 @@
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
 //! | `transfer` | Snapshot transfers |
 
+mod appends;
 pub(crate) mod frame;
 pub(crate) mod link;
 pub(crate) mod network;

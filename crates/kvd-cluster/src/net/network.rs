@@ -1,15 +1,13 @@
 //! openraft's network. It ignores the timeouts that openraft suggests: they are as short as a heartbeat interval, and a late
 //! response is still useful.
-//!
-//! `is_superseded` answers some requests without sending them, so openraft can overestimate how recently it heard from a
-//! follower. No read may therefore rely on its ReadIndex, and lease reads also check `followers`.
 
 use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::Stream;
+use kvd_failpoints::failpoint;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -21,12 +19,12 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 
 use crate::log::Log;
+use crate::net::appends;
 use crate::net::peers::{Kind, Peers};
 use crate::protocol::control::{LogPosition, Peer, WireVote};
 use crate::protocol::types::{Types, Vote, payload_bytes};
 use crate::protocol::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
 use crate::raft::applier::LogApplier;
-use crate::raft::followers::Follower;
 use crate::raft::machine::SnapshotSource;
 use crate::runtime::load::Load;
 use crate::runtime::offload::offload_if_large;
@@ -38,10 +36,7 @@ const LINK_BYTES_PER_MS: usize = 1 << 10;
 /// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a busy leader may wait before it announces a commit to followers.
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
-
-type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
+pub(super) type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
 
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -58,8 +53,8 @@ pub(crate) struct Network {
 
 /// openraft's client for one member.
 pub(crate) struct Client {
-    network: Network,
-    to: u64,
+    pub(super) network: Network,
+    pub(super) to: u64,
     peer: Peer,
     kind: Kind,
 }
@@ -69,7 +64,7 @@ impl Network {
         Client { network: self.clone(), to, peer: peer.clone(), kind }
     }
 
-    fn pause(&self) -> Duration {
+    pub(super) fn pause(&self) -> Duration {
         self.election_timeout / 10
     }
 }
@@ -106,43 +101,36 @@ impl Client {
         }
     }
 
-    /// Delays a request that only announces a commit, if the next batch is already waiting or the node is busy. Returns whether
-    /// the request is no longer needed, because the next entry carries the commit index too.
-    async fn is_superseded(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
-        let Network { peers, applier, log, load, .. } = &self.network;
-        let Some(previous) = rpc.prev_log_id.filter(|_| rpc.entries.is_empty()) else { return false };
-
-        let is_busy = load.as_ref().is_some_and(|load| load.is_high());
-        if !is_busy {
-            // Once the committed entries are applied, all invisible commits belong to later entries.
-            let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
-            applier.wait_applied(committed, COMMIT_DELAY_MAX).await;
-            if !applier.has_invisible_commits() {
-                return false;
-            }
-        }
-
-        // openraft takes the result for a sign of life, so the follower must have just acknowledged all entries.
-        let term = WireVote::from(&rpc.vote).term;
-        let is_current = |follower: &mut Follower| {
-            follower.has_acknowledged(term, previous.index()) && follower.holds_lease(term, COMMIT_DELAY_MAX)
-        };
-        peers.followers.with(self.to, is_current)
-            && tokio::time::timeout(COMMIT_DELAY_MAX, log.wait_beyond(previous.index())).await.is_ok()
-    }
-
     /// Sends entries, but fails as soon as they are to be purged. openraft would otherwise postpone the purge for as long as a
     /// slow follower stays behind. After the error, it sends a snapshot.
-    async fn append_unless_purged(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendResult<Types>> {
-        let Some(first) = rpc.entries.first().map(|entry| entry.log_id.index()) else { return self.append(rpc).await };
-        tokio::select! {
+    ///
+    /// `visible` is the last entry that is visible on this member. `bytes_ahead` is the size of the earlier appends in flight.
+    pub(super) async fn append_unless_purged(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+        visible: LogPosition,
+        bytes_ahead: usize,
+    ) -> AppendResponse {
+        let first = rpc.entries.first().map(|entry| entry.log_id.index());
+        let cut_off = async {
+            self.network.log.wait_cut_off(first?).await;
+            Some(io::Error::other("the follower needs purged entries"))
+        };
+
+        let response = tokio::select! {
             biased;
-            () = self.network.log.wait_cut_off(first) => Err(io::Error::other("the follower needs purged entries")),
-            response = self.append(rpc) => response,
-        }
+            Some(error) = cut_off => Err(error),
+            response = self.append(rpc, visible, bytes_ahead) => response,
+        };
+        response.map_err(|error| unreachable(&error).into())
     }
 
-    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendResult<Types>> {
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+        visible: LogPosition,
+        bytes_ahead: usize,
+    ) -> io::Result<AppendResult<Types>> {
         let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
             return Err(self.request_urgently(PeerRequest::Rejoin(id)).await?.into_error());
@@ -150,8 +138,8 @@ impl Client {
         self.reconnect_if_misdirected();
 
         // `reads` requires that no follower makes a commit visible before the leader does.
-        let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
-        let visible = applier.wait_applied(committed, self.network.pause()).await;
+        let visible =
+            if failpoint!(CommitAnnouncedEarly) { LogPosition { index: u64::MAX, ..visible } } else { visible };
         let bytes = rpc.entries.iter().map(payload_bytes).sum();
         let mut append = offload_if_large(bytes, || Append::new(&rpc, visible));
         let is_heartbeat = self.kind == Kind::Heartbeat;
@@ -167,7 +155,7 @@ impl Client {
         let is_acknowledged = |index| peers.followers.with(self.to, |follower| follower.has_acknowledged(term, index));
         let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
 
-        let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
+        let within = 2 * *election_timeout + Duration::from_millis(((bytes_ahead + bytes) / LINK_BYTES_PER_MS) as u64);
         let sent = Instant::now();
         let response = self.request(self.kind, PeerRequest::Append(append), within).await?;
         let response = response.into_appended(previous, last)?;
@@ -175,7 +163,12 @@ impl Client {
         match &response {
             Ok(accepted) => {
                 let index = accepted.map_or(0, |id| id.index());
-                peers.followers.with(self.to, |follower| follower.acknowledge(term, index, sent));
+                peers.followers.with(self.to, |follower| {
+                    follower.acknowledge(term, index, sent);
+                    if is_heartbeat {
+                        follower.round_trip = Some(sent.elapsed());
+                    }
+                });
             }
             Err(AppendError::Conflict { .. }) if was_acknowledged => {
                 peers.followers.note_lost_log(self.to);
@@ -189,20 +182,6 @@ impl Client {
 
 fn unreachable(error: &io::Error) -> Unreachable<Types> {
     Unreachable::from_string(error)
-}
-
-/// Drops each response that acknowledges the same entry as the previous response, which happens when a request only announces a
-/// commit. openraft would wake its core task and rebuild its metrics, but neither the follower's progress nor the lease would
-/// advance. Each heartbeat has a stream of its own, so its response is never dropped.
-fn skip_repeated_acknowledgements(responses: impl Stream<Item = AppendResponse>) -> impl Stream<Item = AppendResponse> {
-    let mut previous = None;
-    responses.filter(move |response| {
-        let is_repeated = match response {
-            Ok(Ok(acknowledged)) => previous.replace(*acknowledged) == Some(*acknowledged),
-            _ => false,
-        };
-        ready(!is_repeated)
-    })
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -225,12 +204,7 @@ impl RaftNetworkV2<Types> for Client {
     type SnapshotData = SnapshotSource;
 
     async fn append_entries(&mut self, rpc: AppendEntriesRequest<Types>, _: RPCOption) -> AppendResponse {
-        let result = match self.kind {
-            Kind::Heartbeat => self.append(rpc).await,
-            _ if self.is_superseded(&rpc).await => Ok(Ok(rpc.prev_log_id)),
-            _ => self.append_unless_purged(rpc).await,
-        };
-        result.map_err(|error| unreachable(&error).into())
+        self.append_unless_purged(rpc, self.network.applier.last_applied(), 0).await
     }
 
     fn stream_append<'s, S>(
@@ -241,8 +215,10 @@ impl RaftNetworkV2<Types> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let opening = stream_append_sequential(self, requests, option);
-        Box::pin(async move { Ok(Box::pin(skip_repeated_acknowledgements(opening.await?)) as BoxStream<'s, _>) })
+        match self.kind {
+            Kind::Log => Box::pin(ready(Ok(appends::pipeline(self, Box::pin(requests))))),
+            _ => stream_append_sequential(self, requests, option),
+        }
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -300,26 +276,5 @@ impl RaftNetworkV2<Types> for Client {
 
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(self.network.pause())))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::stream;
-
-    use super::*;
-    use crate::protocol::types::LogId;
-
-    #[tokio::test]
-    async fn only_repeated_acknowledgements_are_skipped() {
-        let id = |index| LogId::from(LogPosition { term: 1, index });
-        let acknowledged = |index| Ok(Ok(Some(id(index))));
-        let conflict = || Ok(Err(AppendError::Conflict { log_id: id(2), hint: None }));
-        let failure = || Err(unreachable(&io::Error::other("timed out")).into());
-        let responses =
-            [Ok(Ok(None)), acknowledged(1), acknowledged(1), acknowledged(2), acknowledged(2), conflict(), failure()];
-
-        let passed: Vec<_> = skip_repeated_acknowledgements(stream::iter(responses)).collect().await;
-        assert_eq!(passed, [Ok(Ok(None)), acknowledged(1), acknowledged(2), conflict(), failure()]);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_journal::{Encoded, Reservation};
 use openraft::EntryPayload;
@@ -41,17 +41,35 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
 #[derive(Clone)]
 pub(crate) struct Proposal {
     pub(crate) encoded: Encoded,
-    /// The entry's disk space reservation in the local log, until the entry is appended.
-    reservation: Arc<Mutex<Option<Reservation>>>,
+    stage: Arc<Mutex<Stage>>,
+}
+
+/// How far a proposal has come in the local log. All clones of a proposal share it.
+enum Stage {
+    /// The entry waits to be appended, with its disk space if that is reserved.
+    Proposed(Option<Reservation>),
+    Appended,
 }
 
 impl Proposal {
     pub(crate) fn new(encoded: Encoded, reservation: Option<Reservation>) -> Proposal {
-        Proposal { encoded, reservation: Arc::new(Mutex::new(reservation)) }
+        Proposal { encoded, stage: Arc::new(Mutex::new(Stage::Proposed(reservation))) }
     }
 
-    pub(crate) fn take_reservation(&self) -> Option<Reservation> {
-        self.reservation.lock().unwrap_or_else(PoisonError::into_inner).take()
+    fn stage(&self) -> MutexGuard<'_, Stage> {
+        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that Raft has given the entry its place in the log, and takes the entry's reservation.
+    pub(crate) fn note_appended(&self) -> Option<Reservation> {
+        match std::mem::replace(&mut *self.stage(), Stage::Appended) {
+            Stage::Proposed(reservation) => reservation,
+            Stage::Appended => None,
+        }
+    }
+
+    pub(crate) fn is_appended(&self) -> bool {
+        matches!(*self.stage(), Stage::Appended)
     }
 }
 

@@ -15,9 +15,10 @@
 
 mod proposals;
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Batch, Engine, NotApplied, Worker};
@@ -30,6 +31,8 @@ use openraft::EntryPayload;
 use tokio::sync::watch;
 use tracing::{Span, error, info};
 
+pub(crate) use self::proposals::BYTES_IN_FLIGHT_MAX;
+use self::proposals::SealedGroup;
 use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
 use crate::protocol::control::{
@@ -57,7 +60,7 @@ pub(crate) struct Leadership {
     pub(crate) began: Instant,
 }
 
-/// The last applied log entry, and the revision that is visible to readers.
+/// The last applied log entry whose commits are visible to readers, and the revision of those commits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VisibleState {
     pub(crate) at: LogPosition,
@@ -114,8 +117,10 @@ struct State {
 /// State that exists only on the leader.
 struct LeaderState {
     leadership_id: u64,
-    /// The commits that are being replicated.
-    sealed: Vec<Batch>,
+    /// The commits that are being replicated, oldest first.
+    in_flight: VecDeque<SealedGroup>,
+    /// The time in the last proposed entry.
+    proposed_ms: u64,
 }
 
 fn allow_features(engine: &Engine, level: u32) {
@@ -175,7 +180,12 @@ impl LogApplier {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        match self.state.try_lock() {
+            Ok(state) => state,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            // Slow work can hold the lock, and this thread may be the only one that sends heartbeats.
+            Err(TryLockError::WouldBlock) => offload(|| self.state.lock().unwrap_or_else(PoisonError::into_inner)),
+        }
     }
 
     /// Returns the index of the last applied entry.
@@ -281,14 +291,21 @@ impl LogApplier {
 
         let last_index = std::mem::replace(&mut state.index, at.index);
         state.metadata.enter_term(at.term, last_index);
-        let visible = VisibleState { at, revision: state.revision };
+        self.publish_visible(&state);
 
         if state.waiting > 0 {
             self.progress.notify_all();
         }
-        drop(state);
-        self.visible.send_replace(visible);
         Ok(outcome)
+    }
+
+    /// Publishes the last applied entry, unless it is in the middle of a batch that the leader has split. The leader's readers see
+    /// such a batch only with its last entry, and followers must not see a part of it earlier.
+    fn publish_visible(&self, state: &State) {
+        if self.engine.revision().0 >= state.revision {
+            let at = LogPosition { term: state.metadata.term, index: state.index };
+            self.visible.send_replace(VisibleState { at, revision: state.revision });
+        }
     }
 
     fn change_layout(&self, metadata: &mut ClusterMetadata, change: impl FnOnce(&mut Layout)) -> Outcome {
@@ -315,7 +332,7 @@ impl LogApplier {
         // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
         if state.awaited.take_if(|random| *random == awaited).is_some() && !self.is_ending() && self.time.may_lead() {
             self.time.lead();
-            state.leader = Some(LeaderState { leadership_id, sealed: Vec::new() });
+            state.leader = Some(LeaderState { leadership_id, in_flight: VecDeque::new(), proposed_ms: 0 });
             self.engine.become_leader();
             self.set_leadership(Some(Leadership { number: leadership_id, term: at.term, began: Instant::now() }));
             info!(parent: &self.span, leadership = leadership_id, revision = state.revision, "this member is now the leader");
@@ -346,8 +363,8 @@ impl LogApplier {
 
         marks.iter().try_for_each(|mark| apply_mark(&mut state.metadata.records, mark))?;
         if let Some(leader) = state.leader.as_mut().filter(|leader| leader.leadership_id == batch.leadership_id) {
-            if leader.sealed.last().is_some_and(|newest| newest.revision.0 == batch.last) {
-                self.engine.publish_committed(std::mem::take(&mut leader.sealed));
+            if let Some(group) = leader.in_flight.pop_front_if(|group| group.last == batch.last) {
+                self.engine.publish_committed(group.commits);
             }
         } else {
             // The batch is not from a leadership period that this member currently holds, so apply its commits.
@@ -380,15 +397,20 @@ impl LogApplier {
         self.time.follow();
         failpoint!(UncommittedKept, return Ok(()));
 
-        self.engine.discard_uncommitted(&mut state.worker, &leader.sealed);
+        let groups = if failpoint!(LaterBatchesKept) { 1 } else { leader.in_flight.len() };
+        let sealed: Vec<Batch> = leader.in_flight.into_iter().take(groups).flat_map(|group| group.commits).collect();
+        self.engine.discard_uncommitted(&mut state.worker, &sealed);
+
         // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
-        for batch in leader.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
+        for batch in sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
             let time_ms = batch.encoded().time_ms();
             let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
 
         self.engine.publish_committed(self.engine.seal().1);
+        self.publish_visible(state);
+
         let leadership = leader.leadership_id;
         let revision = state.revision;
         info!(parent: &self.span, leadership, revision, "this member is no longer the leader");
@@ -434,14 +456,11 @@ impl LogApplier {
         let _ = self.visible.subscribe().wait_for(|visible| visible.revision >= revision.0).await;
     }
 
-    /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
-    pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) -> LogPosition {
-        if let Some(index) = index.filter(|index| self.last_applied().index < *index) {
-            let _ =
-                tokio::time::timeout(within, self.visible.subscribe().wait_for(|visible| visible.at.index >= index))
-                    .await;
+    /// Waits up to `within` for the entry at `index`, if given, to be applied.
+    pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) {
+        if let Some(index) = index {
+            let _ = tokio::time::timeout(within, self.visible().wait_for(|visible| visible.at.index >= index)).await;
         }
-        self.last_applied()
     }
 
     pub(crate) fn last_applied(&self) -> LogPosition {

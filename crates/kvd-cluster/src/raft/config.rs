@@ -13,6 +13,8 @@ pub struct Settings {
     pub newest_bytes: usize,
     /// Receives the time that each batch of commits took to replicate, on the leader.
     pub on_commit: fn(Duration),
+    /// Is called for each batch that the leader proposes while an earlier one is in flight.
+    pub on_overlap: fn(),
 }
 
 impl Settings {
@@ -61,8 +63,7 @@ pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
         max_payload_entries: 1_000,
         max_append_entries: Some(4_096),
 
-        // Only one batch of commits is in flight at a time, so these queues stay short and lingering would only add
-        // latency.
+        // Few batches of commits are in flight, so these queues stay short and lingering would only add latency.
         api_channel_size: Some(4_096),
         api_batch_capacity: Some(4_096),
         api_batch_linger_ms: Some(0),

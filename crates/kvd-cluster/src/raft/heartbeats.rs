@@ -90,6 +90,19 @@ impl Heartbeats {
         members.is_quorum(&members.ids().filter(is_recent).collect())
     }
 
+    /// Returns the time in which a quorum has answered the latest Raft heartbeats, if that is known.
+    pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
+        let members = self.applier.members();
+        let round_trip = |id| {
+            if id == self.id { Some(Duration::ZERO) } else { self.followers.with(id, |follower| follower.round_trip) }
+        };
+
+        let mut round_trips: Vec<Duration> =
+            members.ids().filter(|id| members.votes(*id)).filter_map(round_trip).collect();
+        round_trips.sort_unstable();
+        round_trips.get(members.voters_count() / 2).copied()
+    }
+
     pub(crate) fn is_quiescent(&self) -> bool {
         self.quiescent().is_some()
     }

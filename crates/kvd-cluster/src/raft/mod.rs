@@ -11,7 +11,7 @@
 //! | `levels` | Negotiates the feature level |
 //! | `machine` | openraft's state machine |
 //! | `member_log` | The engine's interface to the replicated log |
-//! | `proposer` | Proposes the leader's commits in batches |
+//! | `proposer` | Proposes the leader's commits in overlapping batches |
 
 pub(crate) mod applier;
 mod checksums;

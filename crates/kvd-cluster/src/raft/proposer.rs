@@ -1,26 +1,38 @@
-//! The task that proposes the leader's commits to Raft, one batch at a time. `applier` builds the batches and tracks leadership.
+//! The task that proposes the leader's commits to Raft in batches. `applier` builds the batches and tracks leadership.
+//!
+//! Between distant members, several batches are in flight (see `rounds`). Each continues the revisions of the previous one, so the
+//! log must never have a batch without its predecessor:
+//!
+//! - A batch is proposed only after Raft has appended the previous one, and only in the term of the leadership.
+//! - If a batch fails or misses its deadline, the leader steps down, which discards all later batches too.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use kvd_engine::Engine;
+use kvd_failpoints::failpoint;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::Fatal;
 use openraft::metrics::RaftServerMetrics;
-use openraft::raft::WriteOption;
+use openraft::raft::{WriteOption, WriteResult};
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 use tracing::{debug, warn};
 
-use crate::protocol::types::{Outcome, Proposal, Types};
+use crate::protocol::types::{LogId, Outcome, Proposal, Types};
 use crate::raft::applier::LogApplier;
 use crate::raft::config::Settings;
 use crate::raft::heartbeats::Heartbeats;
 use crate::raft::machine::Raft;
 use crate::runtime::load::Load;
 use crate::runtime::offload::offload;
+use crate::runtime::rounds::{Finished, Rounds};
 use crate::runtime::throttle::wait_for_snapshots;
 use crate::runtime::ticks::{next_tick, next_tick_at};
 
@@ -55,10 +67,19 @@ struct Proposer {
     raft: Raft,
     heartbeats: Arc<Heartbeats>,
     load: Arc<Load>,
-    on_commit: fn(Duration),
-    election_timeout: Duration,
+    settings: Settings,
     /// When the leader last checked its quorum.
     checked: Instant,
+    batches: Rounds<BoxFuture<'static, bool>>,
+    /// The time limit of each batch in flight, oldest first.
+    timeouts: VecDeque<Duration>,
+    /// The last entry of the newest batch in flight.
+    newest: Option<Proposal>,
+    wakeups: Wakeups,
+}
+
+/// The events that end every wait of the proposer.
+struct Wakeups {
     /// One timer serves all batches, because setting an earlier timer can cost a system call.
     timer: Pin<Box<Sleep>>,
     /// Reports elections. `None` once Raft has stopped.
@@ -80,54 +101,65 @@ pub(crate) fn spawn(
         raft: raft.clone(),
         heartbeats: Arc::clone(heartbeats),
         load,
-        on_commit: settings.on_commit,
-        election_timeout: settings.election_timeout,
+        settings,
         checked: Instant::now(),
-        timer: Box::pin(next_tick(POLL_INTERVAL)),
-        roles: Some(raft.server_metrics()),
+        batches: Rounds::default(),
+        timeouts: VecDeque::new(),
+        newest: None,
+        wakeups: Wakeups { timer: Box::pin(next_tick(POLL_INTERVAL)), roles: Some(raft.server_metrics()) },
     };
     tokio::spawn(proposer.run())
 }
 
 impl Proposer {
     async fn run(mut self) {
-        let engine = self.engine.clone();
         loop {
-            if self.applier.current_leadership().is_some() {
-                let interval = if self.heartbeats.is_quiescent() { IDLE_POLL_INTERVAL } else { self.poll_interval() };
-                let is_woken = self.wait(engine.commits_queued(1), interval).await.is_some();
-                self.applier.time.refresh();
-                // Most ticks only advance the clock.
-                let is_tick = !is_woken && self.timer.is_elapsed() && self.checked.elapsed() < QUORUM_POLL_INTERVAL / 2;
-                if is_tick && !self.applier.time.needs_entry() {
-                    continue;
-                }
-
-                wait_for_snapshots(&engine, self.election_timeout / 2).await;
-                self.checked = Instant::now();
-                let is_large = engine.last().0.saturating_sub(engine.revision().0) >= MANY_COMMITS;
-                let batch = if is_large { offload(|| self.applier.next_batch()) } else { self.applier.next_batch() };
-                let timeout = commit_timeout(batch.as_deref().unwrap_or_default());
-                let is_decided = match batch {
-                    Some(proposals) => self.replicate(proposals).await,
-                    None => self.heartbeats.has_quorum(),
-                };
-
-                if !is_decided || self.applier.time.waited() > timeout {
-                    offload(|| self.applier.step_down());
-                }
-                continue;
-            }
-
-            if self.may_open() {
-                self.open().await;
-            }
             if self.applier.current_leadership().is_none() {
-                // Do not wake on commits: on a follower they come from the leader.
-                let is_elected = self.raft.server_metrics().borrow_watched().state.is_leader();
-                let interval = if is_elected { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
-                self.wait(engine.commits_queued(u32::MAX), interval).await;
+                self.follow().await;
+            } else if !self.lead().await {
+                offload(|| self.applier.step_down());
             }
+        }
+    }
+
+    /// Waits for commits, and replicates batches until none is in flight. Returns `false` if the leader must step down.
+    async fn lead(&mut self) -> bool {
+        let interval = if self.heartbeats.is_quiescent() { IDLE_POLL_INTERVAL } else { self.poll_interval() };
+        let is_woken = self.applier.time.needs_entry()
+            || self.wakeups.wait(self.engine.commits_queued(1), interval).await.is_some();
+        self.applier.time.refresh();
+
+        // Most ticks only advance the clock.
+        let is_tick = !is_woken && self.wakeups.timer.is_elapsed() && self.checked.elapsed() < QUORUM_POLL_INTERVAL / 2;
+        if is_tick && !self.applier.time.needs_entry() {
+            return true;
+        }
+
+        self.checked = Instant::now();
+        match self.next_batch().await {
+            Some(proposals) => self.replicate(proposals).await,
+            None => self.heartbeats.has_quorum() && self.applier.time.waited() <= COMMIT_TIMEOUT,
+        }
+    }
+
+    /// Starts a leadership period if this member may, and otherwise waits.
+    async fn follow(&mut self) {
+        // If no randomness is available, the next iteration retries.
+        if self.may_open()
+            && let Ok(awaited) = getrandom::u64()
+        {
+            // The leadership period begins when this entry is applied.
+            let entry = self.applier.prepare_leadership(awaited);
+            if !self.replicate(vec![Proposal::new(entry.entry([]), None)]).await {
+                offload(|| self.applier.step_down());
+            }
+        }
+
+        if self.applier.current_leadership().is_none() {
+            // Do not wake on commits: on a follower they come from the leader.
+            let is_elected = self.raft.server_metrics().borrow_watched().state.is_leader();
+            let interval = if is_elected { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+            self.wakeups.wait(self.engine.commits_queued(u32::MAX), interval).await;
         }
     }
 
@@ -136,6 +168,135 @@ impl Proposer {
         if self.engine.has_expiries() { POLL_INTERVAL } else { QUORUM_POLL_INTERVAL }
     }
 
+    fn may_open(&self) -> bool {
+        let is_unused = Arc::strong_count(&self.applier.unfinished) == 1;
+        self.heartbeats.has_quorum() && is_unused && !self.applier.is_ending() && self.applier.time.may_lead()
+    }
+
+    async fn next_batch(&mut self) -> Option<Vec<Proposal>> {
+        wait_for_snapshots(&self.engine, self.settings.election_timeout / 2).await;
+
+        let collect = || self.applier.next_batch(self.batches.count() == 0);
+        if self.engine.unsealed_commits() >= MANY_COMMITS { offload(collect) } else { collect() }
+    }
+
+    /// Proposes a batch, and further ones that overlap it, until none is in flight. Returns whether all of them committed and took
+    /// effect.
+    async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
+        let load = Arc::clone(&self.load);
+        let _in_flight = load.begin();
+
+        let mut is_healthy = self.propose(proposals).await;
+        while is_healthy && self.batches.count() > 0 {
+            is_healthy = self.advance().await;
+        }
+
+        self.batches.clear();
+        self.timeouts.clear();
+        self.newest = None;
+        is_healthy
+    }
+
+    /// Passes a batch to Raft. Returns `false` if Raft has stopped.
+    async fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
+        let leadership = self.applier.current_leadership();
+        // Time grants must not count as use, or a group with expiring keys would never become quiescent.
+        if leadership.is_some() && !self.applier.has_invisible_commits() {
+            self.heartbeats.renew_lease().await;
+        } else {
+            self.heartbeats.prepare_write().await;
+        }
+
+        if let Some(round_trip) = self.heartbeats.quorum_round_trip() {
+            self.batches.note_round_trip(round_trip);
+        }
+
+        let is_overlapping = self.batches.count() > 0;
+        let option = match leadership {
+            Some(_) if self.batches.count() == 1 && failpoint!(SecondBatchRejected | ProposedAfterRejection) => {
+                in_term(0)
+            }
+            Some(leadership) => in_term(leadership.term),
+            None if is_overlapping => return false,
+            None => WriteOption::default(),
+        };
+
+        self.timeouts.push_back(commit_timeout(&proposals));
+        self.newest = proposals.last().cloned();
+        match self.raft.client_write_many(proposals, option).await {
+            Ok(written) => self.batches.start(Box::pin(wait_committed(written))),
+            Err(error) => {
+                debug!("a batch was rejected: {error}");
+                return false;
+            }
+        }
+
+        if is_overlapping {
+            (self.settings.on_overlap)();
+        }
+        true
+    }
+
+    /// Proposes the next batch if it is due, and otherwise waits for an event. Returns `false` if a batch has failed.
+    async fn advance(&mut self) -> bool {
+        let may_overlap = self.batches.can_overlap() && self.applier.may_overlap();
+        let queued = if may_overlap { self.engine.unsealed_commits() } else { 0 };
+        let is_due = queued > 0 && self.batches.may_start();
+
+        let is_accepted = self.newest.as_ref().is_some_and(Proposal::is_appended) || failpoint!(ProposedAfterRejection);
+        if is_due && is_accepted {
+            self.applier.time.refresh();
+            if let Some(proposals) = self.next_batch().await {
+                return self.propose(proposals).await;
+            }
+        }
+
+        // Waking for every commit would cost too much under load.
+        let awaited = u32::try_from(queued + 1 + queued / 4).unwrap_or(u32::MAX);
+        let interval = self.poll_interval();
+        let event = async {
+            tokio::select! {
+                biased;
+                finished = self.batches.next(queued > 0 && !is_due) => finished,
+                () = self.engine.commits_queued(awaited), if may_overlap => None,
+            }
+        };
+
+        match self.wakeups.wait(event, interval).await {
+            Some(Some(finished)) => self.finish(&finished),
+            Some(None) => true,
+            None => self.check_progress(),
+        }
+    }
+
+    /// Records the end of the oldest batch, and returns whether the leader may continue.
+    fn finish(&mut self, finished: &Finished) -> bool {
+        let timeout = self.timeouts.pop_front().expect("each batch has a time limit");
+        if !finished.has_succeeded {
+            return false;
+        }
+
+        (self.settings.on_commit)(finished.took);
+        self.applier.time.waited() <= timeout
+    }
+
+    /// Returns whether the oldest batch can still commit in time. No later batch is due earlier, because none follows a large one.
+    fn check_progress(&self) -> bool {
+        let timeout = self.timeouts[0];
+        if self.batches.oldest_start().is_some_and(|start| start.elapsed() > timeout) {
+            warn!(parent: &self.applier.span, "no quorum has stored an entry within {timeout:?}");
+            return false;
+        }
+
+        let has_quorum = self.heartbeats.has_quorum();
+        if has_quorum {
+            self.applier.time.tick();
+        }
+        has_quorum
+    }
+}
+
+impl Wakeups {
     /// Waits for `event`. Returns `None` after at most `interval`, or when this member's role in Raft changes.
     async fn wait<T>(&mut self, event: impl Future<Output = T>, interval: Duration) -> Option<T> {
         let deadline = next_tick_at(interval);
@@ -152,66 +313,23 @@ impl Proposer {
         }
         None
     }
+}
 
-    fn may_open(&self) -> bool {
-        let is_unused = Arc::strong_count(&self.applier.unfinished) == 1;
-        self.heartbeats.has_quorum() && is_unused && !self.applier.is_ending() && self.applier.time.may_lead()
-    }
+/// Returns the option with which Raft accepts a write only from the leader of `term`.
+fn in_term(term: u64) -> WriteOption<Types> {
+    WriteOption::expect_leader(*LogId::new_term_index(term, 0).committed_leader_id())
+}
 
-    /// Proposes the entry that starts a leadership period. The leadership period begins when that entry is applied.
-    async fn open(&mut self) {
-        // If no randomness is available, the next iteration retries.
-        let Ok(awaited) = getrandom::u64() else { return };
-        let entry = self.applier.prepare_leadership(awaited);
-        if !self.replicate(vec![Proposal::new(entry.entry([]), None)]).await {
-            offload(|| self.applier.step_down());
+/// Returns whether all entries of a batch have committed and taken effect.
+async fn wait_committed(mut written: BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>) -> bool {
+    while let Some(result) = written.next().await {
+        match result {
+            Ok(Ok(written)) if written.response == Outcome::Done => continue,
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => debug!("a batch was rejected: {error}"),
+            Err(error) => debug!("the outcome of a batch is unknown: {error}"),
         }
+        return false;
     }
-
-    /// Proposes the entries and returns whether all of them committed and took effect.
-    async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
-        let started = Instant::now();
-        let timeout = commit_timeout(&proposals);
-        let load = Arc::clone(&self.load);
-        let _in_flight = load.begin();
-        // Time grants must not count as use, or a group with expiring keys would never become quiescent.
-        if self.applier.current_leadership().is_some() && !self.applier.has_invisible_commits() {
-            self.heartbeats.renew_lease().await;
-        } else {
-            self.heartbeats.prepare_write().await;
-        }
-
-        let mut written = match self.raft.client_write_many(proposals, WriteOption::default()).await {
-            Ok(written) => written,
-            Err(error) => {
-                debug!("a batch was rejected: {error}");
-                return false;
-            }
-        };
-
-        loop {
-            match self.wait(written.next(), self.poll_interval()).await {
-                Some(None) => {
-                    (self.on_commit)(started.elapsed());
-                    return true;
-                }
-                Some(Some(Ok(Ok(written)))) if written.response == Outcome::Done => {}
-                Some(Some(Ok(Ok(_)))) => return false,
-                Some(Some(Ok(Err(error)))) => {
-                    debug!("a batch was rejected: {error}");
-                    return false;
-                }
-                Some(Some(Err(error))) => {
-                    debug!("the outcome of a batch is unknown: {error}");
-                    return false;
-                }
-                None if started.elapsed() > timeout => {
-                    warn!(parent: &self.applier.span, "no quorum has stored an entry within {timeout:?}");
-                    return false;
-                }
-                None if !self.heartbeats.has_quorum() => return false,
-                None => self.applier.time.tick(),
-            }
-        }
-    }
+    true
 }

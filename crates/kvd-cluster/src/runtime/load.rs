@@ -1,14 +1,14 @@
-//! Counts the batches that the leaders on a node are replicating, as a measure of the node's load.
+//! Counts the leaders on a node that have batches in flight, as a measure of the node's load.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// With this many batches in flight, saving CPU time shortens the latency of writes more than sending messages at once does.
+/// With this many such leaders, saving CPU time shortens the latency of writes more than sending messages at once does.
 const HIGH: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct Load(AtomicUsize);
 
-/// Counts one batch until it is dropped.
+/// Counts one leader until it is dropped.
 pub(crate) struct InFlight<'a>(&'a Load);
 
 impl Load {

@@ -1,5 +1,6 @@
 //! Stops members, partitions the network and cuts power while clients read and write. Every acknowledged write must be
-//! present at its revision on every member, and a linearizable read must see all writes acknowledged before it.
+//! present at its revision on every member, and a linearizable read must see all writes acknowledged before it. The members
+//! are far enough apart for their batches to overlap.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,16 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use kvd_cluster::{Cluster, Halt};
 use kvd_failpoints::{Fault, inject_in_process};
 use kvd_testkit::collections::random_edits;
-use kvd_types::{Command, Key, Kind, Reply, Revision};
+use kvd_types::{Command, Condition, Key, Kind, Reply, Revision, Set, Ttl};
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Builder;
 use tokio::sync::RwLock;
 
-use crate::members::group::{Group, SHORT_ELECTION, read, read_at, write};
+use crate::members::group::{Group, SHORT_ELECTION, commit, key, overlaps, read, read_at, write};
 use crate::members::network::Network;
 use crate::members::time::pass;
 
@@ -33,8 +36,17 @@ const RUN_MAX: Duration = Duration::from_secs(60);
 /// The time limit of the first run that looks for a violation. Each further run gets this much more.
 const RUN_LIMIT_STEP: Duration = Duration::from_secs(10);
 
-/// The number of clients that write random keys.
-const WRITERS: u64 = 3;
+/// The number of clients that write random keys. The keys are few, so each of them is hot.
+const WRITERS: u64 = 4;
+
+/// The delay of each message.
+const ONE_WAY: Duration = Duration::from_millis(2);
+
+/// The TTL of a lease, in ms. Its renewals come just before and just after it ends.
+const LEASE_MS: u64 = 30;
+
+/// The size of a large value. Two of them do not fit into one log entry.
+const LARGE_BYTES: usize = 600 << 10;
 
 /// The acknowledged writes, as revision, key and value.
 type Acknowledged = Arc<Mutex<Vec<(Revision, String, String)>>>;
@@ -46,6 +58,8 @@ struct Clients {
     edited: Mutex<Vec<(Revision, Key<'static>)>>,
     /// The last acknowledged value of a counter key that a single client increments.
     counted: Arc<AtomicU64>,
+    /// The number of the latest lease whose creation was acknowledged.
+    lease: AtomicU64,
     is_over: Arc<AtomicBool>,
     /// The first violation that a reader detected.
     violation: Arc<Mutex<Option<String>>>,
@@ -55,6 +69,10 @@ impl Clients {
     /// Fails if a reader has detected a violation.
     fn check_reads(&self) -> Result<(), String> {
         self.violation.lock().unwrap().take().map_or(Ok(()), Err)
+    }
+
+    fn report(&self, violation: String) {
+        self.violation.lock().unwrap().get_or_insert(violation);
     }
 
     fn is_over(&self) -> bool {
@@ -102,6 +120,81 @@ async fn write_keys(clients: Arc<Clients>, client: u64) {
         if let Ok(revision) = written {
             clients.acknowledged.lock().unwrap().push((revision, key, value));
         }
+        pass(random.random_range(0..6)).await;
+    }
+}
+
+/// Writes pairs of large values, whose batches the leader must split.
+async fn write_large_values(clients: Arc<Clients>) {
+    let mut random = SmallRng::seed_from_u64(3);
+    while !clients.is_over() {
+        if let Some(leader) = leader(&clients.network, &mut random) {
+            let value = random.random::<u32>().to_string() + &" ".repeat(LARGE_BYTES);
+            let writes = ["large 0", "large 1"].map(async |key| (write(leader.engine(), key, &value).await, key));
+            for (written, key) in join_all(writes).await {
+                clients
+                    .acknowledged
+                    .lock()
+                    .unwrap()
+                    .extend(written.map(|revision| (revision, key.to_owned(), value.clone())));
+            }
+        }
+        pass(800).await;
+    }
+}
+
+/// Renews a lease for as long as it exists, and then starts the next one. A lease that a reader has missed must never come back.
+async fn renew_leases(clients: Arc<Clients>) {
+    let mut random = SmallRng::seed_from_u64(4);
+    for number in 1.. {
+        let name = format!("lease {number}");
+        let mut condition = Condition::Always;
+        loop {
+            if clients.is_over() {
+                return;
+            }
+            let Some(leader) = leader(&clients.network, &mut random) else { break };
+
+            leader.advance_clock();
+            let set = Set { ttl: Ttl::Ms(LEASE_MS), condition, ..Set::new(key(&name), "held") };
+            let renewed = commit(leader.engine(), set).await;
+            drop(leader);
+            if renewed.is_err() {
+                break;
+            }
+
+            clients.lease.store(number, Ordering::Release); // Release: pairs with the load in `read_leases`
+            condition = Condition::Exists;
+            pass(random.random_range(LEASE_MS / 2..LEASE_MS)).await;
+        }
+        pass(1).await;
+    }
+}
+
+async fn read_leases(clients: Arc<Clients>) {
+    let mut random = SmallRng::seed_from_u64(5);
+    let mut expired = 0;
+    while !clients.is_over() {
+        let number = clients.lease.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `renew_leases`
+        match read_anywhere(&clients.network, &format!("lease {number}"), &mut random).await {
+            Some(None) => expired = number,
+            Some(Some(_)) if number == expired => clients.report(format!("lease {number} has come back")),
+            _ => {}
+        }
+        pass(0).await;
+    }
+}
+
+/// Makes a linearizable read on a random member. Returns `None` if it fails.
+async fn read_anywhere(network: &Network, name: &str, random: &mut SmallRng) -> Option<Option<String>> {
+    let member = network.members().choose(random).cloned()?;
+    if let Some(leadership) = member.leadership_id() {
+        let value = read(member.engine(), name);
+        member.reads().confirm().await.ok()?;
+        (member.leadership_id() == Some(leadership)).then_some(value)
+    } else {
+        member.reads().catch_up().await.ok()?;
+        Some(read(member.engine(), name))
     }
 }
 
@@ -146,29 +239,17 @@ async fn count(clients: Arc<Clients>) {
 
 async fn read_count(clients: Arc<Clients>) {
     let mut random = SmallRng::seed_from_u64(1);
+    let mut seen = 0;
     while !clients.is_over() {
-        let mut members = clients.network.members();
-        if members.is_empty() {
-            pass(1).await;
-            continue;
-        }
-
         // A linearizable read must return the latest value on any member.
-        let member = members.swap_remove(random.random_range(0..members.len()));
-        drop(members);
-        let before = clients.counted();
-        let confirmed =
-            if member.is_leader() { member.reads().confirm().await } else { member.reads().catch_up().await };
-
-        if confirmed.is_ok() {
-            let found = read(member.engine(), "count").map_or(0, |count| count.parse().unwrap());
-            if found < before {
-                let violation = format!("the count is {found} after {before} was acknowledged");
-                clients.violation.lock().unwrap().get_or_insert(violation);
+        let before = clients.counted().max(seen);
+        if let Some(found) = read_anywhere(&clients.network, "count", &mut random).await {
+            seen = found.map_or(0, |count| count.parse().unwrap());
+            if seen < before {
+                clients.report(format!("the count is {seen} after {before} was acknowledged or read"));
             }
         }
-        drop(member);
-        pass(0).await;
+        pass(1).await;
     }
 }
 
@@ -176,7 +257,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
     let ids: Vec<u64> = group.running.keys().copied().collect();
     let target = ids[random.random_range(0..ids.len())];
 
-    match random.random_range(0..12) {
+    match random.random_range(0..14) {
         0..3 => {
             // Isolate the member in one or both directions.
             let ways = random.random_range(1..4);
@@ -200,12 +281,20 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
             group.start(target).await;
         }
         8 => {
-            let leader = group.leader().await;
-            let to = group.running[&target].cluster.id();
             // The transfer fails if the target is isolated or is already the leader.
-            let _ = group.running[&leader].cluster.transfer(to).await;
+            if let Some(leader) = leader(&group.network, random) {
+                let _ = leader.transfer(group.running[&target].cluster.id()).await;
+            }
         }
         9 => group.network.heal(),
+        10 => group.network.slow_down(target, 10 * ONE_WAY),
+        11 => {
+            let leader = leader(&group.network, random).map_or(target, |leader| leader.id());
+            for other in ids.iter().filter(|other| **other != leader) {
+                group.network.cut(leader, *other);
+                group.network.cut(*other, leader);
+            }
+        }
         _ => group.snapshot(target).await,
     }
 
@@ -219,7 +308,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
 /// Runs a cluster through random faults. Returns the number of acknowledged writes. Fails as soon as a member halts,
 /// because the members can then never converge.
 async fn run(seed: u64) -> Result<usize, String> {
-    let group = Group::of_three(seed, SHORT_ELECTION).await;
+    let group = Group::of_three_apart(seed, SHORT_ELECTION, ONE_WAY).await;
     let network = group.network.clone();
     tokio::select! {
         result = run_faults(group, seed) => result,
@@ -243,6 +332,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
         acknowledged: Arc::default(),
         edited: Mutex::default(),
         counted: Arc::default(),
+        lease: AtomicU64::new(0),
         is_over: Arc::default(),
         violation: Arc::default(),
     });
@@ -252,6 +342,9 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let mut tasks: Vec<_> =
         (1..=WRITERS).map(|client| tokio::spawn(write_keys(Arc::clone(&clients), client))).collect();
     tasks.push(tokio::spawn(edit_collections(Arc::clone(&clients))));
+    tasks.push(tokio::spawn(write_large_values(Arc::clone(&clients))));
+    tasks.push(tokio::spawn(renew_leases(Arc::clone(&clients))));
+    tasks.push(tokio::spawn(read_leases(Arc::clone(&clients))));
     tasks.push(tokio::spawn(count(Arc::clone(&clients))));
     tasks.push(tokio::spawn(read_count(Arc::clone(&clients))));
 
@@ -288,7 +381,8 @@ fn check_writes(group: &Group, id: u64, acknowledged: &[(Revision, String, Strin
     for (revision, key, value) in acknowledged {
         let found = read_at(&group.running[&id].engine, key, *revision);
         if found.as_ref() != Some(value) {
-            return Err(format!("{key} was {value} at {revision}, and is {found:?} there on member {id}"));
+            let found = found.as_deref().map(str::trim_end);
+            return Err(format!("{key} was {} at {revision}, and is {found:?} there on member {id}", value.trim_end()));
         }
     }
     Ok(())
@@ -315,12 +409,15 @@ fn check_collections(group: &Group, edited: &[(Revision, Key<'static>)]) -> Resu
 async fn acknowledged_writes_survive_random_faults() {
     let _alone = INJECTION_LOCK.read().await;
     let seeds = std::env::var("KVD_CLUSTER_RUNS").map_or(2, |runs| runs.parse().expect("a number of runs"));
+    let overlaps_before = overlaps();
     let mut acknowledged = 0;
     for seed in 0..seeds {
         acknowledged += run(seed).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
-    println!("{acknowledged} writes were acknowledged in {seeds} runs");
-    assert!(acknowledged > 0);
+
+    let overlapping = overlaps() - overlaps_before;
+    println!("{acknowledged} writes were acknowledged in {seeds} runs, and {overlapping} batches overlapped");
+    assert!(acknowledged > 0 && overlapping > 0);
 }
 
 /// How a run must fail to count as detecting an injected bug.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -19,6 +20,13 @@ pub(crate) const SHORT_ELECTION: Duration = Duration::from_millis(150);
 
 /// An election timeout for tests that expect the leader to stay, even on a busy machine.
 pub(crate) const LONG_ELECTION: Duration = Duration::from_secs(2);
+
+static OVERLAPS: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the number of batches that the members in this process have proposed while an earlier one was in flight.
+pub(crate) fn overlaps() -> u64 {
+    OVERLAPS.load(Ordering::Relaxed) // a count that publishes no data
+}
 
 pub(crate) fn options(entropy: u64) -> Options {
     Options { epoch: Epoch(7), entropy, segment_bytes: 1 << 20, policy: Policy::Always }
@@ -59,7 +67,13 @@ impl Group {
     }
 
     pub(crate) async fn of_three(seed: u64, election_timeout: Duration) -> Group {
+        Group::of_three_apart(seed, election_timeout, Duration::ZERO).await
+    }
+
+    /// Starts three members whose messages take at least `one_way`.
+    pub(crate) async fn of_three_apart(seed: u64, election_timeout: Duration, one_way: Duration) -> Group {
         let mut group = Group::bootstrap(seed, SimDisk::new(), election_timeout).await;
+        group.network.set_delay(one_way);
         for id in [2, 3] {
             group.add(id).await;
         }
@@ -79,7 +93,9 @@ impl Group {
         let member = time::until("the directory", open).await;
 
         let engine = member.engine.clone();
-        let settings = Settings { election_timeout: self.election_timeout, newest_bytes: 16 << 20, on_commit: drop };
+        let on_overlap = || _ = OVERLAPS.fetch_add(1, Ordering::Relaxed); // a count that publishes no data
+        let settings =
+            Settings { election_timeout: self.election_timeout, newest_bytes: 16 << 20, on_commit: drop, on_overlap };
         let cluster =
             Cluster::start(member, disk, self.network.transport(id), settings, Box::new(|_| {})).await.unwrap();
         self.network.join(id, &cluster);
@@ -195,7 +211,7 @@ impl Group {
 }
 
 /// Parses a key name. `name@3` denotes a key in database 3.
-fn key(name: &str) -> Key<'static> {
+pub(crate) fn key(name: &str) -> Key<'static> {
     let (name, database) =
         name.split_once('@').map_or((name, Database::ZERO), |(name, at)| (name, at.parse().unwrap()));
     Key::new(name.as_bytes().to_vec()).unwrap().in_database(database)
@@ -203,9 +219,13 @@ fn key(name: &str) -> Key<'static> {
 
 /// Writes a key through a member and waits until the write is committed.
 pub(crate) async fn write(engine: &Engine, name: &str, value: &str) -> Result<Revision, kvd_types::Error> {
+    commit(engine, Set::new(key(name), value.to_owned())).await
+}
+
+/// Like [`write`], with all options of a `Set`.
+pub(crate) async fn commit(engine: &Engine, set: Set<'_>) -> Result<Revision, kvd_types::Error> {
     let (position, revision) = {
         let mut worker = engine.worker();
-        let set = Set::new(key(name), value.to_owned());
         let Reply::Set { revision, .. } = engine.execute(&mut worker, &Command::Set(set))? else {
             panic!("expected a Set reply")
         };

@@ -3,6 +3,7 @@
 mod faults;
 mod group;
 mod network;
+mod overlap;
 mod recovery;
 mod time;
 

@@ -1,6 +1,7 @@
-//! An in-memory network that can delay, drop or block messages in either direction.
+//! An in-memory network that can delay, drop or block messages in either direction. As on a connection, the requests of
+//! one kind to one member arrive in order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use kvd_cluster::{Cluster, Kind, Peer, ResponseFuture, Transport};
 use kvd_journal::GatherBuffer;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tokio::sync::oneshot;
 
 use crate::members::time;
 
@@ -26,6 +28,12 @@ struct State {
     late_us_max: u64,
     /// A fixed delay added to every message.
     delay: Duration,
+    /// A further delay of the messages to and from one member.
+    slow: Option<(u64, Duration)>,
+    /// Reports that the latest request of each sender, receiver and kind has arrived or is lost.
+    latest: HashMap<(u64, u64, Kind), oneshot::Receiver<()>>,
+    /// The size of all appends that were sent on replication connections.
+    appended_bytes: usize,
     random: SmallRng,
 }
 
@@ -40,6 +48,9 @@ impl Network {
             lost_of_100: 0,
             late_us_max: 300,
             delay: Duration::ZERO,
+            slow: None,
+            latest: HashMap::new(),
+            appended_bytes: 0,
             random,
         })))
     }
@@ -80,11 +91,21 @@ impl Network {
         self.state().delay = one_way;
     }
 
+    /// Delays the messages to and from one member further.
+    pub(crate) fn slow_down(&self, id: u64, one_way: Duration) {
+        self.state().slow = Some((id, one_way));
+    }
+
+    pub(crate) fn appended_bytes(&self) -> usize {
+        self.state().appended_bytes
+    }
+
     /// Restores all links and stops dropping messages.
     pub(crate) fn heal(&self) {
         let mut state = self.state();
         state.cut.clear();
         state.lost_of_100 = 0;
+        state.slow = None;
     }
 
     /// Returns the transport through which member `id` sends requests.
@@ -96,18 +117,43 @@ impl Network {
     fn send(&self, from: u64, to: u64) -> Option<u64> {
         let mut state = self.state();
         let late_us_max = state.late_us_max;
-        let late_us = state.random.random_range(0..=late_us_max) + state.delay.as_micros() as u64;
+        let slow_delay =
+            state.slow.filter(|(id, _)| [from, to].contains(id)).map_or(Duration::ZERO, |(_, delay)| delay);
+        let late_us = state.random.random_range(0..=late_us_max) + (state.delay + slow_delay).as_micros() as u64;
         let lost_of_100 = state.lost_of_100;
         let is_lost = state.random.random_range(0..100) < lost_of_100;
         (!is_lost && !state.cut.contains(&(from, to))).then_some(late_us)
     }
 
-    async fn ask(&self, from: u64, to: u64, request: Bytes) -> io::Result<Bytes> {
-        self.pass(from, to).await;
+    async fn ask(&self, from: u64, to: u64, kind: Kind, request: Bytes) -> io::Result<Bytes> {
+        let (arrival, arrived) = oneshot::channel();
+        let previous = self.state().latest.insert((from, to, kind), arrived);
+        if kind == Kind::Log {
+            self.state().appended_bytes += request.len();
+        }
+
+        let Some(late_us) = self.send(from, to) else {
+            drop(arrival);
+            return std::future::pending().await;
+        };
+        time::be_late(late_us).await;
+        if let Some(previous) = previous {
+            // The sender is dropped on arrival.
+            previous.await.unwrap_err();
+        }
+
         let member = self.state().members.get(&to).and_then(Weak::upgrade);
         let Some(member) = member else { return Err(io::ErrorKind::ConnectionRefused.into()) };
-        let response = member.handle_request(request).await;
-        drop(member);
+        let handling = member.handle_request(request);
+        drop((member, arrival));
+
+        // A node handles each request in a task, and tasks start in any order.
+        let start_delay_us = self.state().start_delay_us();
+        if start_delay_us > 0 {
+            time::be_late(start_delay_us).await;
+        }
+
+        let response = handling.await;
         self.pass(to, from).await;
         Ok(response)
     }
@@ -118,6 +164,14 @@ impl Network {
             Some(late_us) => time::be_late(late_us).await,
             None => std::future::pending().await,
         }
+    }
+}
+
+impl State {
+    /// Delays some requests by up to the fixed delay.
+    fn start_delay_us(&mut self) -> u64 {
+        let delay_us = self.delay.as_micros() as u64;
+        if self.random.random_ratio(1, 8) { self.random.random_range(0..=delay_us) } else { 0 }
     }
 }
 
@@ -135,12 +189,12 @@ struct From {
 }
 
 impl Transport for From {
-    fn request(&self, _: u64, peer: &Peer, _: Kind, request: GatherBuffer, within: Duration) -> ResponseFuture {
+    fn request(&self, _: u64, peer: &Peer, kind: Kind, request: GatherBuffer, within: Duration) -> ResponseFuture {
         let network = self.network.clone();
         let from = self.id;
         let to = number(&peer.address);
         Box::pin(async move {
-            let response = tokio::time::timeout(within, network.ask(from, to, request.into_bytes())).await;
+            let response = tokio::time::timeout(within, network.ask(from, to, kind, request.into_bytes())).await;
             response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         })
     }

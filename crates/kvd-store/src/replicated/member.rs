@@ -23,7 +23,7 @@ use super::cluster_secret::Secrets;
 use crate::data_dir::FORMING_FILE;
 use crate::error::StoreError;
 use crate::local::snapshots::OnSnapshot;
-use crate::timing::{RAFT_COMMITS, micros};
+use crate::timing::{OVERLAPPING_BATCHES, RAFT_COMMITS, micros};
 use crate::util::locked;
 
 /// How long the cluster's threads may take to stop.
@@ -75,7 +75,8 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
 pub(crate) fn settings(config: &Config, newest_bytes: u64) -> Settings {
     let election_timeout = config.cluster.election_timeout;
     let on_commit = |took| RAFT_COMMITS.record(micros(took), 1);
-    Settings { election_timeout, newest_bytes: newest_bytes as usize, on_commit }
+    let on_overlap = || _ = OVERLAPPING_BATCHES.fetch_add(1, Ordering::Relaxed); // Relaxed: the count is only a statistic
+    Settings { election_timeout, newest_bytes: newest_bytes as usize, on_commit, on_overlap }
 }
 
 impl Member {

@@ -1,9 +1,9 @@
 //! A model of a quiescent leader, which runs past the grant in the log while no key can expire. The members have no agreed time,
 //! so a successor knows only the log and the node heartbeats that have reached it.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 
-use super::{BEGIN_MS, STEP_MS};
+use super::{BEGIN_MS, PROPOSALS_MAX, STEP_MS};
 use crate::clock::{Duration, Grant, LeaderClock};
 
 const END_MS: u64 = BEGIN_MS + 7 * STEP_MS;
@@ -22,9 +22,9 @@ struct State {
     /// The time of the leader's store, which stays where it is when the clock's limit is lowered.
     store_ms: u64,
     grant: Grant,
-    /// The leader's time and the time grant in the log entry that is being replicated.
-    proposed: Option<(u64, u64)>,
-    /// The expiry of a write that is not committed yet, and whether the proposed entry contains it.
+    /// The leader's time and the time grant in each log entry that is being replicated, and whether it contains `written`.
+    proposed: VecDeque<(u64, u64, bool)>,
+    /// The expiry of a write that is not committed yet, and whether it has been proposed.
     written: Option<(u64, bool)>,
     /// The earliest expiry of a committed key.
     expiry_ms: u64,
@@ -40,14 +40,15 @@ impl State {
 
     fn propose(&mut self) {
         let clock = self.leader.as_mut().unwrap();
-        self.proposed = Some((clock.now_ms(), clock.propose()));
+        let has_write = self.written.is_some_and(|(_, is_proposed)| !is_proposed);
+        self.proposed.push_back((clock.now_ms(), clock.propose(self.proposed.is_empty()), has_write));
         self.written = self.written.map(|(expiry_ms, _)| (expiry_ms, true));
     }
 
     fn commit(&mut self) {
-        let (now_ms, until_ms) = self.proposed.take().unwrap();
+        let (now_ms, until_ms, has_write) = self.proposed.pop_front().unwrap();
         self.grant = Grant { now_ms, until_ms, applied: self.at() };
-        if let Some((expiry_ms, _)) = self.written.take_if(|(_, is_proposed)| *is_proposed) {
+        if let Some((expiry_ms, _)) = self.written.take_if(|_| has_write) {
             self.expiry_ms = self.expiry_ms.min(expiry_ms);
         }
         if let Some(clock) = &mut self.leader {
@@ -72,7 +73,7 @@ impl State {
                 }
             });
         }
-        if self.proposed.is_some() {
+        if !self.proposed.is_empty() {
             step(&State::commit);
         }
 
@@ -80,7 +81,7 @@ impl State {
             if self.elections < 2 && self.grant.has_passed(self.at(), None) {
                 step(&|next| {
                     next.leader = Some(LeaderClock::start(self.grant, self.at(), None));
-                    next.proposed = None;
+                    next.proposed.clear();
                     next.written = None;
                     next.elections += 1;
                 });
@@ -89,7 +90,7 @@ impl State {
         };
 
         step(&|next| (next.leader, next.store_ms) = (None, 0));
-        if self.proposed.is_none() {
+        if self.proposed.len() < PROPOSALS_MAX {
             step(&State::propose);
         }
         if self.written.is_none() && !clock.is_held() && !self.has_expired {
@@ -104,7 +105,7 @@ impl State {
         if is_settled && (until_ms < self.expiry_ms || bug == Bug::IgnoresStoredKeys) {
             step(&|next| next.leader.as_mut().unwrap().extend(until_ms));
         }
-        if self.written.is_none() && self.proposed.is_none() && clock.now_ms() < self.expiry_ms {
+        if self.written.is_none() && self.proposed.is_empty() && clock.now_ms() < self.expiry_ms {
             step(&|next| next.grant.note_time(clock.now_ms(), self.at()));
         }
         successors
@@ -131,7 +132,7 @@ fn explore(bug: Bug) -> HashSet<&'static str> {
         leader: None,
         store_ms: 0,
         grant: Grant { now_ms: BEGIN_MS, until_ms: BEGIN_MS, applied: Duration::from_millis(BEGIN_MS) },
-        proposed: None,
+        proposed: VecDeque::new(),
         written: None,
         expiry_ms: BEGIN_MS + 5 * STEP_MS,
         has_expired: false,
