@@ -84,3 +84,4 @@ pub use reads::Reads;
 pub use runtime::rounds::{Finished, Rounds};
 pub use runtime::throttle::Throttle;
 pub use runtime::ticks::next_tick;
+pub use start::is_node;

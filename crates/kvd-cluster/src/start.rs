@@ -56,6 +56,11 @@ impl Store for EngineStore {
     }
 }
 
+/// Returns whether `member` belongs to the node group of a partitioned store. Fails if its snapshot is unreadable.
+pub fn is_node(member: &Member) -> io::Result<bool> {
+    Ok(ClusterMetadata::from_bytes(&member.shared.note)?.layout.is_some())
+}
+
 impl Cluster {
     /// Starts the member. Requires a multi-threaded tokio runtime. Fails if the log cannot be read or a thread cannot
     /// be spawned.

@@ -109,15 +109,16 @@ impl MemberOpener<'_> {
     pub(crate) fn open(self, now_ms: u64, joins: bool, report: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Member> {
         let MemberOpener { config, engine, disk, options, on_tokens, show, wait_for_network } = self;
         let links = cluster_secret::links(config)?;
-        let runtime = member::runtime()?;
 
         let join = || {
+            let runtime = member::runtime(member::MEMBER_THREADS)?;
             wait_for_network(&runtime)?;
             let transport = Arc::new(PeerPool::new(links.clone(), None));
             let members = &config.cluster.join;
             info!(?members, "joining the cluster");
             show(JOINING);
             let joined = runtime.block_on(kvd_cluster::join(transport, members, &disk, options, wall_ms(), || {}));
+            runtime.shutdown_background();
             joined.context(
                 "cannot join the cluster. Check that the address is the one given to `kvd cluster init`, that a \
                  quorum is running, and that this server has a copy of the cluster secret",
@@ -131,6 +132,6 @@ impl MemberOpener<'_> {
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, report);
         let opened = opened.map_err(|error| explain_damage(error, &config.data_dir));
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
-        Member::start(opened, disk, links, config, runtime, on_tokens)
+        Member::start(opened, disk, links, config, on_tokens)
     }
 }

@@ -38,8 +38,12 @@ const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of threads for communication between members.
-const THREADS: usize = 2;
+/// The number of threads for communication between members. The steps of one Raft group follow each other, so a second thread would
+/// be woken at almost every step and find no work. Slow work moves off this thread, so that heartbeats continue.
+pub(crate) const MEMBER_THREADS: usize = 1;
+
+/// The same on a node of a partitioned store, whose Raft groups work in parallel.
+const NODE_THREADS: usize = 2;
 
 /// The size of the in-memory cache of recent log entries.
 pub(crate) const NEWEST_BYTES: u64 = 8 << 20;
@@ -66,8 +70,8 @@ pub struct Member {
 }
 
 /// Creates the runtime for communication between members.
-pub(crate) fn runtime() -> anyhow::Result<Runtime> {
-    let runtime = Builder::new_multi_thread().worker_threads(THREADS).thread_name("kvd-cluster").enable_all().build();
+pub(crate) fn runtime(threads: usize) -> anyhow::Result<Runtime> {
+    let runtime = Builder::new_multi_thread().worker_threads(threads).thread_name("kvd-cluster").enable_all().build();
     runtime.context("cannot start the cluster's threads")
 }
 
@@ -86,9 +90,9 @@ impl Member {
         disk: Arc<dyn Disk>,
         links: Links,
         config: &Config,
-        runtime: Runtime,
         on_tokens: OnTokens,
     ) -> anyhow::Result<Member> {
+        let runtime = runtime(if kvd_cluster::is_node(&member)? { NODE_THREADS } else { MEMBER_THREADS })?;
         let links = links.of(member.engine.epoch());
         let transport = Arc::new(PeerPool::new(links.clone(), None));
         let cluster =
