@@ -226,11 +226,13 @@ impl Writer {
             last += commits.count();
         }
 
-        self.write_pending_state()?;
         let had_waiting = waiting.is_some();
         if let Some(mut waiting) = waiting {
             waiting.append(&mut runs);
             runs = waiting;
+        }
+        if runs.is_empty() {
+            self.write_pending_state()?;
         }
 
         let mut appended = Vec::with_capacity(runs.len());
@@ -276,7 +278,7 @@ impl Writer {
         self.unwritten.is_some()
     }
 
-    /// Writes `runs` as one record and moves their commits to `appended`.
+    /// Writes `runs` as one record, after any pending hard state, and moves their commits to `appended`.
     fn append_group(&mut self, runs: &mut Vec<Run>, appended: &mut Vec<Appended>) -> Result<(), Error> {
         assert!(runs[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
         let features: Features = runs.iter().map(|run| run.commits.features()).collect();
@@ -295,8 +297,9 @@ impl Writer {
             ..RecordHeader::bare(Kind::Group, self.synced, runs[0].commits.first(), self.now_ms)
         };
 
-        let record = RecordAddress { segment: self.segment.number, offset: self.end };
-        let spent = self.write(head, &body)?;
+        let spent = head.record_bytes();
+        self.write_after_pending_state(head, &body)?;
+        let record = RecordAddress { segment: self.segment.number, offset: self.end - spent };
         gathered.clear();
         gathered.shrink_to(GATHERED_BYTES_KEPT);
         self.gathered = gathered;
@@ -450,23 +453,41 @@ impl Writer {
     /// Writes one record to reserved space. After [`Error::Unwritten`] the write can be retried; any other error is
     /// fatal.
     fn write(&mut self, head: RecordHeader, body: &[&[u8]]) -> Result<u64, Error> {
-        let salt = self.segment.salt();
-        let padding = record::padding(u64::from(head.body_len));
-        let parts = || body.iter().copied().chain([padding]);
-        let head = RecordHeader { body_sum: salt.sum(self.end, parts()), ..head };
-        let bytes = head.seal(salt, self.end);
-        let mut slices: Vec<IoSlice<'_>> = [&bytes[..]].into_iter().chain(parts()).map(IoSlice::new).collect();
+        self.write_records([(head, body)])?;
+        Ok(head.record_bytes())
+    }
 
+    /// Like [`write`](Writer::write), for consecutive records, which share one system call.
+    fn write_records<const N: usize>(&mut self, records: [(RecordHeader, &[&[u8]]); N]) -> Result<(), Error> {
+        let salt = self.segment.salt();
+        let mut end = self.end;
+        let sealed = records.map(|(head, body)| {
+            let padding = record::padding(u64::from(head.body_len));
+            let head = RecordHeader { body_sum: salt.sum(end, body.iter().copied().chain([padding])), ..head };
+            let head_bytes = head.seal(salt, end);
+            end += head.record_bytes();
+            (head_bytes, body, padding)
+        });
+
+        let parts = || {
+            sealed
+                .iter()
+                .flat_map(|(head, body, padding)| [&head[..]].into_iter().chain(body.iter().copied()).chain([*padding]))
+        };
+        let mut slices = Vec::with_capacity(sealed.iter().map(|(_, body, _)| body.len() + 2).sum());
+        slices.extend(parts().map(IoSlice::new));
+
+        let bytes = end - self.end;
         if let Err(error) = self.file.write_at(self.end, &mut slices) {
-            let error = Error::appending(&self.segment.name(), head.record_bytes())(error);
+            let error = Error::appending(&self.segment.name(), bytes)(error);
             return Err(if error.is_transient() { error } else { self.fail(error) });
         }
 
         if let Some(unshared) = &mut self.unshared {
-            unshared.extend(self.end, [&bytes[..]].into_iter().chain(parts()), head.record_bytes() as usize);
+            unshared.extend(self.end, parts(), bytes as usize);
         }
-        self.end += head.record_bytes();
-        Ok(head.record_bytes())
+        self.end = end;
+        Ok(())
     }
 
     /// Fails if any batches are still waiting for disk space.

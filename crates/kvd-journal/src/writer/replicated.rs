@@ -104,24 +104,37 @@ impl Writer {
 
     /// Writes a pending hard state, if there is unreserved space for it.
     pub(super) fn write_pending_state(&mut self) -> Result<(), Error> {
-        if !self.is_state_pending {
-            return Ok(());
-        }
-        let Some((head, state)) = self.hard_state.clone() else { return Ok(()) };
-        if !self.space.take(head.record_bytes(), 0) {
-            return Ok(());
-        }
-
-        let head = RecordHeader { synced: self.synced, revision: self.last, now_ms: self.now_ms, ..head };
-        match self.write(head, &[&state]) {
+        let Some((head, state)) = self.reserve_pending_state() else { return Ok(()) };
+        let written = self.write_records([(head, &[&state])]);
+        match self.note_state_written(head, written) {
             // The next append tries again.
-            Err(Error::Unwritten { .. }) => self.space.release(head.record_bytes()),
-            written => {
-                written?;
-                self.is_state_pending = false;
-            }
+            Err(Error::Unwritten { .. }) => Ok(()),
+            written => written,
         }
-        Ok(())
+    }
+
+    /// Writes one record to reserved space. A pending hard state precedes it in the same system call, if there is unreserved
+    /// space for that. After [`Error::Unwritten`] the write can be retried; any other error is fatal.
+    pub(super) fn write_after_pending_state(&mut self, head: RecordHeader, body: &[&[u8]]) -> Result<(), Error> {
+        let Some((state_head, state)) = self.reserve_pending_state() else { return self.write_records([(head, body)]) };
+        let written = self.write_records([(state_head, &[&state]), (head, body)]);
+        self.note_state_written(state_head, written)
+    }
+
+    /// Returns the record of a pending hard state, if it has got disk space.
+    fn reserve_pending_state(&mut self) -> Option<(RecordHeader, Bytes)> {
+        let (head, state) = self.hard_state.as_ref().filter(|_| self.is_state_pending)?;
+        let head = RecordHeader { synced: self.synced, revision: self.last, now_ms: self.now_ms, ..*head };
+        self.space.take(head.record_bytes(), 0).then(|| (head, state.clone()))
+    }
+
+    fn note_state_written(&mut self, head: RecordHeader, written: Result<(), Error>) -> Result<(), Error> {
+        match &written {
+            Ok(()) => self.is_state_pending = false,
+            Err(Error::Unwritten { .. }) => self.space.release(head.record_bytes()),
+            Err(_) => {}
+        }
+        written
     }
 
     /// Returns the latest hard state, which may come from an earlier process.
