@@ -97,7 +97,7 @@ struct World {
     readers_ms: u64,
     /// Whether a rehash may be in progress.
     is_rekeying: bool,
-    /// The last revision of each group in flight, and the time of its seal.
+    /// The last revision of each group in flight, and the time that readers get with it.
     groups: VecDeque<(usize, u64)>,
     visible: usize,
     views: Vec<(View, State, u64)>,
@@ -224,6 +224,11 @@ impl World {
                 self.engine.tick(self.now_ms);
                 // A tick to an earlier time must be ignored.
                 self.engine.tick(self.now_ms.saturating_sub(1));
+
+                let newest = self.history.len() - 1;
+                if let Some((_, readers_ms)) = self.groups.back_mut().filter(|(last, _)| *last == newest) {
+                    *readers_ms = self.now_ms;
+                }
             }
             Step::Sweep => {
                 // A sweep can skip keys during a rehash, so sweep again after the rehash has finished.
@@ -318,10 +323,10 @@ impl World {
                 }
                 assert_eq!(self.replayed, self.history[sealed], "the journal must replay to the stored data");
             }
-            Step::Sync if let Some((last, sealed_ms)) = self.groups.pop_front() => {
+            Step::Sync if let Some((last, readers_ms)) = self.groups.pop_front() => {
                 self.engine.make_visible(Revision(last as u64));
                 self.visible = last;
-                self.readers_ms = sealed_ms;
+                self.readers_ms = readers_ms;
             }
             Step::EndView { .. } | Step::Sync => {}
         }
@@ -490,4 +495,22 @@ fn each_of_the_most_groups_in_flight_shows_its_version_of_a_hot_key() {
         world.step(&Step::Set { key: 0, size: 200, ttl: Ttl::None });
         world.step(&Step::Sync);
     }
+}
+
+#[test]
+fn a_key_that_a_write_has_found_expired_is_absent_after_the_response() {
+    let World { engine, mut worker, .. } = World::new(true, 0);
+    let mut run = |set: Set<'_>| (engine.execute(&mut worker, &Command::Set(set)), worker.position());
+    run(Set { ttl: Ttl::Ms(10), ..Set::new(key(0), "lease") }).0.unwrap();
+    let (sealed, _) = engine.seal();
+    engine.tick(20);
+
+    let (renewed, position) = run(Set { condition: Condition::Exists, ..Set::new(key(0), "lease") });
+    renewed.unwrap_err();
+
+    // A later commit keeps the reader time from advancing to NOW.
+    run(Set::new(key(1), "other")).0.unwrap();
+    engine.make_visible(sealed);
+    assert!(engine.is_visible(position));
+    assert!(engine.get_with(&mut engine.worker(), key(0).as_bytes(), |found| found.is_none()));
 }

@@ -263,6 +263,7 @@ impl Sequencer {
         let now = now(self.now());
         let is_all_visible = seq.is_all_visible();
         self.clocks.tick(&mut seq.state.time, now, is_all_visible);
+        seq.advance_group_time();
     }
 
     /// Lets the reader time advance without waiting for commits, while the journal is stalled or has failed.

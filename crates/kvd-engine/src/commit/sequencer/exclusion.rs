@@ -53,6 +53,7 @@ impl SequencerGuard<'_> {
         self.state.exclusion.current_ticket += 1;
         let is_all_visible = self.is_all_visible();
         self.sequencer.clocks.thaw(&mut self.state.time, is_all_visible);
+        self.advance_group_time();
         self.sequencer.last_attempt_ended.notify_all();
     }
 

@@ -4,13 +4,14 @@
 //! flight, and the leader of a cluster has up to [`GROUPS_MAX`]. Groups become visible in order. Until then:
 //!
 //! - The end of each group is a read point, because VISIBLE will stop there.
-//! - Each group keeps the time of its seal, which becomes the reader time. The time of a later seal would let a key expire,
-//!   although a group that is still invisible extends its TTL.
+//! - Each group has the time that readers get with it. That time follows NOW until the next commit. A later time would let a key
+//!   expire, although a group that is still invisible extends its TTL. An earlier time would revive a key that a write has found
+//!   expired without changing anything, because the response to such a write waits only for LAST.
 
 use kvd_failpoints::failpoint;
 use kvd_types::{Now, Revision};
 
-use super::Sequencer;
+use super::{Sequencer, SequencerGuard};
 use crate::commit::queue::{Batch, Lanes, Queue};
 use crate::sync::{Ordering, injectable};
 
@@ -20,7 +21,7 @@ pub const GROUPS_MAX: usize = 8;
 /// A group that is sealed but not visible.
 pub(super) struct Group {
     pub(super) last: u64,
-    sealed_at: Now,
+    reader_time: Now,
 }
 
 /// What a seal does with the earlier groups that are not visible yet.
@@ -53,10 +54,10 @@ impl Sequencer {
         state.sealed = last;
         state.time.sealed = sealed_at;
 
-        // A seal without new commits only advances the time of the latest group.
+        // A seal without new commits replaces the latest group.
         state.groups.retain(|group| earlier == EarlierGroups::Keep && group.last < last);
         if last > self.visible().0 {
-            state.groups.push(Group { last, sealed_at });
+            state.groups.push(Group { last, reader_time: sealed_at });
         }
 
         std::mem::swap(&mut state.queue, spare);
@@ -90,13 +91,11 @@ impl Sequencer {
         assert!(revision.0 <= state.sealed, "only sealed commits can be durable");
         let Some(position) = state.groups.iter().position(|group| group.last == revision.0) else { return };
 
-        let sealed_at = state.groups[position].sealed_at;
-        let sealed_at = if failpoint!(ReadersAtLatestSeal) { state.time.sealed } else { sealed_at };
+        let reader_time = if failpoint!(ReadersAtLatestSeal) { state.time.sealed } else { state.groups[position].reader_time };
         state.groups.drain(..=position);
 
         self.visible.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `visible`
-        let is_all_visible = revision.0 == state.last;
-        self.clocks.advance_reader_time(&mut state.time, if is_all_visible { self.now() } else { sealed_at });
+        self.clocks.advance_reader_time(&mut state.time, reader_time);
     }
 
     /// Injected bug: also makes visible the commits that arrived while the group was being synced.
@@ -105,5 +104,16 @@ impl Sequencer {
         seq.state.groups.clear();
         self.visible.store(seq.state.last, Ordering::Release); // Release: pairs with the load in `visible`
         self.clocks.advance_reader_time(&mut seq.state.time, self.now());
+    }
+}
+
+impl SequencerGuard<'_> {
+    /// Passes NOW to the latest group, if no commit follows that group. Call this whenever NOW has changed.
+    pub(super) fn advance_group_time(&mut self) {
+        let now = self.now();
+        let last = self.state.last;
+        if let Some(group) = self.state.groups.last_mut().filter(|group| group.last == last) {
+            group.reader_time = now;
+        }
     }
 }
