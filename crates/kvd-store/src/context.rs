@@ -121,7 +121,16 @@ pub struct Receipt {
     pub position: Position,
     /// The ID of this member's leadership from before the store was read.
     pub leadership: Option<u64>,
+    /// The newest commit from before the store was read, but after the request arrived. Only a replicated store uses it.
+    pub preceding: Revision,
     pub reads: Reads,
+}
+
+impl Receipt {
+    /// Returns a receipt for a response that depends on no commit yet. No commit can replace its confirmation.
+    pub fn new(leadership: Option<u64>, reads: Reads) -> Receipt {
+        Receipt { position: Position::NONE, leadership, preceding: Revision(u64::MAX), reads }
+    }
 }
 
 /// The result of a command. Even an error must not be sent before the receipt has passed the barrier.

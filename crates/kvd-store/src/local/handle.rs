@@ -68,12 +68,12 @@ impl Local {
         result
     }
 
-    /// Executes one command, directly or in an open transaction. `leadership` is copied to the receipt.
+    /// Executes one command, directly or in an open transaction. The result has `receipt`, with the command's position.
     pub async fn execute(
         &self,
         cx: &Context<'_>,
         command: CommandRef<'_>,
-        leadership: Option<u64>,
+        receipt: Receipt,
     ) -> Result<Executed, StoreError> {
         // A request on a replica holds latches, and a long request builds a large result. Neither may wait for response
         // memory after it has written.
@@ -82,7 +82,7 @@ impl Local {
             transaction: cx.transaction.map(|id| TransactionKey { id, owner: cx.principal.owner() }),
             writer: Writer::of_client(cx.writer),
             unacknowledged: cx.unacknowledged,
-            receipt: Receipt { position: Position::NONE, leadership, reads: cx.reads },
+            receipt,
             claims: if reserves_first && cx.transaction.is_none() && !is_read(&command) {
                 Claims::current()
             } else {

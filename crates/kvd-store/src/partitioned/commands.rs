@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use kvd_engine::{Position, SuppliedKeys, WriteSet, fill_in_revision};
+use kvd_engine::{SuppliedKeys, WriteSet, fill_in_revision};
 use kvd_rest::partitions::Revisions;
 use kvd_rest::transaction::TransactionId;
 use kvd_two_phase::{Change, PerPartition, ReadResult};
@@ -69,7 +69,7 @@ impl Partitioned {
                 }
             }
 
-            let receipt = Receipt { position: Position::NONE, leadership: None, reads: cx.reads };
+            let receipt = Receipt::new(None, cx.reads);
             Ok(Executed { result, receipt, partitions: Some(Box::new(versions)) })
         })
     }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvd_cluster::TermReport;
-use kvd_engine::{Found, Position};
+use kvd_engine::Found;
 use kvd_rest::reads::Reads;
 use kvd_types::{Command, Database, Epoch, Key, Now, Reply};
 use tokio::sync::oneshot::Receiver;
@@ -73,7 +73,7 @@ impl Unconfirmed {
 
     async fn confirm(self, reads: Reads) -> bool {
         let Unconfirmed { served, leadership, requested } = self;
-        let receipt = Receipt { position: Position::NONE, leadership: Some(leadership.quorum.leadership_id), reads };
+        let receipt = Receipt::new(Some(leadership.quorum.leadership_id), reads);
         served.role.confirm(&leadership, requested).await
             || Box::pin(served.handle.confirm_in_group(receipt)).await.is_ok()
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, join};
 use kvd_cluster::ClusterError;
 use kvd_engine::Position;
 use kvd_rest::reads::Reads;
@@ -63,7 +63,7 @@ impl Replicated {
             if self.must_wait_for_clock(&command) {
                 self.wait_for_clock().await;
             }
-            self.local.execute(cx, command, self.member.leadership()).await
+            self.local.execute(cx, command, Receipt { reads: cx.reads, ..self.receipt() }).await
         })
     }
 
@@ -80,15 +80,27 @@ impl Replicated {
 
     /// Returns the receipt for a linearizable request that is about to use the store.
     pub fn receipt(&self) -> Receipt {
-        Receipt { position: Position::NONE, leadership: self.member.leadership(), reads: Reads::Linearizable }
+        Receipt { preceding: self.local.engine().last(), ..Receipt::new(self.member.leadership(), Reads::Linearizable) }
     }
 
     /// Waits until the response to which the receipt belongs may be sent.
     pub async fn barrier(&self, receipt: Receipt) -> Result<(), StoreError> {
-        // A commit that is still pending needs no confirmation, because committing it proves leadership.
-        if !self.local.engine().is_visible(receipt.position) {
-            return self.local.wait_visible(receipt.position).await;
+        if self.local.engine().is_visible(receipt.position) {
+            return self.confirm(receipt).await;
         }
+
+        // A commit that was made after the request arrived proves the leadership when it commits. An earlier commit does not,
+        // because the quorum may have stored it before another leader was elected.
+        let visible = self.local.wait_visible(receipt.position);
+        if receipt.position.revision() > receipt.preceding {
+            return visible.await;
+        }
+        let (visible, confirmed) = Box::pin(join(visible, self.confirm(receipt))).await;
+        visible.and(confirmed)
+    }
+
+    /// Confirms the leadership under which a request has read the store.
+    async fn confirm(&self, receipt: Receipt) -> Result<(), StoreError> {
         if let Some(shared) = &self.shared_confirmation
             && receipt.reads == Reads::Linearizable
             && shared.confirm().await

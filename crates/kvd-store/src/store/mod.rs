@@ -89,7 +89,7 @@ impl Store {
                 if let Reads::Local(revision) = cx.reads {
                     local.check_revision(revision)?;
                 }
-                local.execute(cx, command, None).await
+                local.execute(cx, command, Receipt::new(None, cx.reads)).await
             }
             // These futures are boxed, so they do not add to the size of every request on a standalone server.
             Store::Replicated(replicated) => replicated.execute(cx, command).await,
@@ -178,10 +178,9 @@ impl Store {
     /// Returns the receipt for a request that is about to use the store. The caller adds the position afterwards.
     #[inline]
     pub fn receipt(&self, reads: Reads) -> Receipt {
-        Receipt {
-            position: Position::NONE,
-            leadership: self.replicated().and_then(|group| group.member.leadership()),
-            reads,
+        match self.replicated() {
+            Some(group) => Receipt { reads, ..group.receipt() },
+            None => Receipt::new(None, reads),
         }
     }
 

@@ -91,7 +91,8 @@ impl Sequencer {
         assert!(revision.0 <= state.sealed, "only sealed commits can be durable");
         let Some(position) = state.groups.iter().position(|group| group.last == revision.0) else { return };
 
-        let reader_time = if failpoint!(ReadersAtLatestSeal) { state.time.sealed } else { state.groups[position].reader_time };
+        let reader_time =
+            if failpoint!(ReadersAtLatestSeal) { state.time.sealed } else { state.groups[position].reader_time };
         state.groups.drain(..=position);
 
         self.visible.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `visible`

@@ -24,7 +24,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Scope, no_touch};
+use kvd_engine::{Engine, Scope, no_touch};
 use kvd_redis::CommandSpec;
 use kvd_redis::Commands;
 use kvd_redis::reply::ReplyFormat;
@@ -172,7 +172,7 @@ impl<'s> Session<'s> {
             value_bytes_max: SMALL_BYTES as u16,
             queue: None,
             watched: Watched::default(),
-            receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },
+            receipt: Receipt::new(None, server.reads),
             waiting: None,
             confirms: false,
             is_follower: false,
@@ -338,7 +338,7 @@ impl<'s> Session<'s> {
         }
         if let Some(store) = self.store.filter(|store| store.confirms_reads()) {
             let reads = self.receipt.reads;
-            self.receipt.leadership = store.receipt(reads).leadership;
+            self.receipt = Receipt { position: self.receipt.position, ..store.receipt(reads) };
             self.is_follower = self.receipt.leadership.is_none() || store.is_follower();
             self.is_relaxed = reads != Reads::Linearizable;
             self.confirms = !self.is_follower && !reads.is_local();

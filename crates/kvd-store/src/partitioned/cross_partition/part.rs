@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_engine::{EffectCursor, Engine, Position, Worker, Writer};
+use kvd_engine::{EffectCursor, Engine, Worker, Writer};
 use kvd_rest::reads::Reads;
 use kvd_two_phase::cbor::WireKey;
 use kvd_two_phase::{
@@ -205,7 +205,7 @@ impl Store for ReplicaStore {
     }
 
     async fn confirm(&self) -> bool {
-        let receipt = Receipt { position: Position::NONE, leadership: self.leadership, reads: Reads::Linearizable };
+        let receipt = Receipt::new(self.leadership, Reads::Linearizable);
         self.engine().reached(self.engine().newest_position()).await.is_ok()
             && self.served.handle.barrier(receipt).await.is_ok()
     }
