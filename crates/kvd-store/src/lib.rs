@@ -86,7 +86,9 @@ pub use self::local::wait_queue::{QueuedRequest, WaitQueue};
 pub use self::offline::OfflineDir;
 pub use self::offline_export::OfflineExport;
 pub use self::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
-pub use self::partitioned::codec::resp_batch::{BatchResponse, Published, RespBatch, ScriptCommand, WatchedKey};
+pub use self::partitioned::codec::resp_batch::{
+    BatchEntry, BatchResponse, Published, RespBatch, ScriptCommand, WatchedKey,
+};
 pub use self::partitioned::commits::{MergedWatch, Polled};
 pub use self::partitioned::directory::{init_first_node, is_replica_complete};
 pub use self::partitioned::endpoints::Viewpoint;

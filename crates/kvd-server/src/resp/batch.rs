@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kvd_redis::Plan;
 use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
-use kvd_resp::parse::Request;
-use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, SMALL_BYTES, Store, WatchedKey, claims};
+use kvd_resp::parse::{Request, Requests};
+use kvd_store::{BatchEntry, BatchResponse, RespBatch, Rpc as _, RpcTarget, SMALL_BYTES, Store, WatchedKey, claims};
 use kvd_types::Wait;
 
 use super::chunk::CHUNK;
@@ -26,8 +26,8 @@ use super::session::login::Login;
 use super::session::{Notification, Session};
 use crate::time_slice;
 
-/// Executes a batch, and waits until its responses may be sent. `plans` are the parsed requests, or empty if the batch comes
-/// from another node. Returns `None` if nothing was done, and the batch must be sent again.
+/// Executes a batch, and waits until its responses may be sent. `plans` has a plan for each entry, or is empty if the batch
+/// comes from another node. Returns `None` if nothing was done, and the batch must be sent again.
 pub(crate) async fn run(
     service: &Service,
     store: &Store,
@@ -44,7 +44,7 @@ pub(crate) async fn run(
         return None;
     }
     if let Err(error) = service.shared.scripts.adopt(batch.scripts.iter().flatten().map(|text| &text[..])) {
-        return Some(batch.refused(batch.requests.len(), &error));
+        return Some(batch.all_refused(&error));
     }
 
     let login = Login::of(batch.principal.resolve(auth), auth.version(), now);
@@ -79,9 +79,7 @@ pub(crate) async fn run(
 
     if !session.outbox.is_empty() && store.has_keys() && store.is_replica() {
         let counts = Box::pin(publish_in_order(&mut session)).await;
-        if batch.watched.is_some() {
-            answers = with_subscriber_counts(batch, answers, &counts);
-        }
+        answers = with_subscriber_counts(batch, count, answers, &counts);
     } else if store.has_keys() && !store.is_replica() {
         // Deliver the published messages here, because this server leads the node group and so serves all subscribers.
         Box::pin(session.release(true)).await;
@@ -101,22 +99,66 @@ pub(crate) async fn run(
     })
 }
 
-/// Returns the response to a transaction, with the right counts in the replies to PUBLISH.
-fn with_subscriber_counts(batch: &RespBatch, response: Bytes, counts: &SubscriberCounts) -> Bytes {
-    let mut rest = response.clone();
-    if answers::open(&mut rest).is_none() {
-        return response;
+/// Returns the responses to the first `count` entries, with the right counts in the transactions' replies to PUBLISH.
+fn with_subscriber_counts(batch: &RespBatch, count: usize, mut responses: Bytes, counts: &SubscriberCounts) -> Bytes {
+    let whole = whole_transaction(batch);
+    let entries = if whole.is_some() { Vec::from_iter(whole) } else { Vec::from_iter(batch.entries().take(count)) };
+    if entries.iter().all(|entry| entry.watched.is_none()) {
+        return responses;
     }
 
-    let mut corrected = response[..response.len() - rest.len()].to_vec();
-    for request in batch.requests.iter() {
-        let spec = kvd_redis::find(&request).expect("the transaction has run");
-        corrected.extend_from_slice(&counts.correct(spec, &request, answers::take(&mut rest)));
+    let mut corrected = Vec::with_capacity(responses.len());
+    for entry in entries {
+        let response = answers::take(&mut responses);
+        let mut rest = response.clone();
+        if entry.watched.is_none() || answers::open(&mut rest).is_none() {
+            corrected.extend_from_slice(&response);
+            continue;
+        }
+
+        corrected.extend_from_slice(&response[..response.len() - rest.len()]);
+        for request in entry.requests.map(|index| batch.requests.get(index)) {
+            let spec = kvd_redis::find(&request).expect("the transaction has run");
+            corrected.extend_from_slice(&counts.correct(spec, &request, answers::take(&mut rest)));
+        }
     }
     corrected.into()
 }
 
-/// Executes the requests, and returns how many ran. Stops when the output is full, when the budget refuses a request, after an
+/// Returns the whole batch as one entry, if it is a transaction.
+fn whole_transaction(batch: &RespBatch) -> Option<BatchEntry<'_>> {
+    Some(BatchEntry { requests: 0..batch.requests.len(), watched: Some(batch.watched.as_ref()?) })
+}
+
+/// Executes requests as a transaction, and writes the EXEC response.
+async fn run_transaction(session: &mut Session<'_>, requests: &Requests, watched: &[WatchedKey]) {
+    let result = match requests.iter().map(|request| kvd_redis::find(&request)).collect::<Result<Vec<_>, _>>() {
+        Ok(specs) => exec::run_queued(session, &specs, requests, watched.iter().map(WatchedKey::check).collect()).await,
+        // The sender runs a newer version, with a command that this version does not know.
+        Err(error) => Err(kvd_resp::error::exec_abort(&error)),
+    };
+
+    if let Err(error) = result {
+        session.write_error(&error);
+    }
+}
+
+/// Executes the next request of a pipeline. Returns whether it has been withdrawn instead, because the leadership is moving.
+async fn run_request(session: &mut Session<'_>, pipeline: &mut Pipeline<'_>) -> bool {
+    // Only WAIT blocks here. It names no key, so the batch holds no latch.
+    let mut blocked = match pipeline.run(session).await {
+        Pause::Blocked(blocked) => Some(blocked),
+        Pause::Proxy { .. } => return true,
+        Pause::Done | Pause::Full => None,
+    };
+
+    while let Some(Blocked { waiting, .. }) = blocked {
+        blocked = waiting.await(session).await;
+    }
+    false
+}
+
+/// Executes the entries, and returns how many ran. Stops when the output is full, when the budget refuses a request, after an
 /// unknown outcome, or before a script that this server has not cached. Also stops when the leadership moves, and withdraws the
 /// batch if nothing has run.
 ///
@@ -149,45 +191,46 @@ async fn execute(
         {
             return 0;
         }
-        match requests.iter().map(|request| kvd_redis::find(&request)).collect::<Result<Vec<_>, _>>() {
-            Ok(specs) => {
-                let checks = watched.iter().map(WatchedKey::check).collect();
-                if let Err(error) = Box::pin(exec::run_queued(session, &specs, requests, checks)).await {
-                    session.write_error(&error);
-                }
-            }
-            // The sender runs a newer version, with a command that this version does not know.
-            Err(error) => session.write_error(&kvd_resp::error::exec_abort(&error)),
-        }
+        Box::pin(run_transaction(session, requests, watched)).await;
         return requests.len();
     }
 
     let mut pipeline = Pipeline::forwarded(requests);
     let mut count = 0;
     // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
-    for request in requests.iter() {
-        if session.is_output_full() || !may_run(request) || !claims::admit(estimate(request, plans.get(count))) {
+    for entry in batch.entries() {
+        let plan = plans.get(count).filter(|_| entry.watched.is_none());
+        let entry_requests = || entry.requests.clone().map(|index| requests.get(index));
+        if session.is_output_full()
+            || !entry_requests().all(may_run)
+            || !claims::admit(entry_requests().map(|request| estimate(request, plan)).sum())
+        {
             break;
         }
         if let Some(ticket) = batch.ticket {
-            *wait = Box::pin(blocking::attempt_for_node(session, &request.in_database(database), ticket)).await;
+            *wait = Box::pin(blocking::attempt_for_node(session, &requests.get(0).in_database(database), ticket)).await;
             return usize::from(!claims::is_refused());
         }
 
         let start = session.output.len();
-        pipeline.rest = count..count + 1;
-        pipeline.planned = plans.get(count).cloned();
-        // Only WAIT blocks here. It names no key, so the batch holds no latch.
-        let mut blocked = match pipeline.run(session).await {
-            Pause::Blocked(blocked) => Some(blocked),
-            Pause::Proxy { .. } => {
-                session.is_withdrawn = count == 0;
-                break;
+        let is_withdrawn = if let Some(watched) = entry.watched {
+            let mut queued = Requests::default();
+            for request in entry_requests() {
+                queued.share(&request);
             }
-            Pause::Done | Pause::Full => None,
+            session.resume();
+            // An error must not name the command before the transaction.
+            session.last_command = None;
+            Box::pin(run_transaction(session, &queued, watched)).await;
+            session.is_withdrawn
+        } else {
+            pipeline.rest = entry.requests;
+            pipeline.planned = plan.cloned();
+            run_request(session, &mut pipeline).await
         };
-        while let Some(Blocked { waiting, .. }) = blocked {
-            blocked = waiting.await(session).await;
+        if is_withdrawn {
+            session.is_withdrawn = count == 0;
+            break;
         }
         if claims::is_refused() {
             break;

@@ -11,6 +11,7 @@ use kvd_types::Database;
 
 use super::access::access_of;
 use super::chunk::Chunk;
+use super::commands::transaction;
 use super::forward;
 use super::forward::parts::Pending;
 use super::session::Session;
@@ -104,7 +105,14 @@ pub(crate) async fn route<'s, 'r>(
 
     let is_muted = session.replies.mutes(found);
     let keeps_state = is_muted == session.replies.muted_from.is_some();
-    let joins = keeps_state && session.listener.is_none() && matches!(destination, Ok(Some(to)) if pending.accepts(to));
+    let may_join = keeps_state && session.listener.is_none();
+    // MULTI and queuing change only the transaction, so they need not wait. A command without keys could change the database.
+    let only_queues = match (spec, &plan) {
+        (Some(spec), _) if is_queued => spec.has_keys() || spec.flags.has(Flags::PUBLISHES),
+        (_, plan) => matches!(plan, Some((_, Plan::Action(Action::Multi)))),
+    };
+    let held = spec.filter(|_| may_join && only_queues && pending.can_hold_reply());
+    let joins = held.is_some() || may_join && matches!(destination, Ok(Some(to)) if pending.accepts(to));
     if !joins && !pending.is_empty() {
         if !session.wait(async |session| pending.drain(session).await).await {
             return Next::Full;
@@ -127,6 +135,15 @@ pub(crate) async fn route<'s, 'r>(
     let screened = session.screen(&request);
     if !matches!(screened, Screened::Run) {
         session.answer_screened(&screened);
+        return Next::Handled(None);
+    }
+
+    if let Some(spec) = held {
+        session.last_command = Some(spec);
+        stopwatch.note(index, spec);
+        pending.hold_reply(session, |session| {
+            if is_queued { transaction::enqueue(session, spec, &request) } else { transaction::multi(session) }
+        });
         return Next::Handled(None);
     }
 

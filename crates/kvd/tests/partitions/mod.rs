@@ -3,6 +3,7 @@
 mod collections;
 mod health;
 mod nodes;
+mod pipelines;
 mod recovery;
 mod resp;
 mod rest;

@@ -30,7 +30,7 @@ pub(crate) async fn ask_nodes_leader(session: &mut Session<'_>, request: &Reques
 }
 
 /// Forwards the messages of a batch that has run on a replica, each after those of the partition's earlier commits. Returns the
-/// subscriber counts for the last commit.
+/// latest subscriber count of each channel.
 ///
 /// While the node group has no leader, there are no subscribers. The messages then stay in the outbox, so that the clients' nodes
 /// wait for the next leader concurrently.
@@ -54,7 +54,7 @@ pub(crate) async fn publish_in_order(session: &mut Session<'_>) -> SubscriberCou
 
         let has_leader = session.server.member().is_some_and(|member| member.leader() != Leader::Unknown);
         if has_leader && session.outbox.is_empty() {
-            counts = publish_all(session, &messages).await;
+            counts.extend(publish_all(session, &messages).await);
         } else {
             session.outbox.extend(messages.into_iter().map(|message| (Notification::Message(message), false)));
         }

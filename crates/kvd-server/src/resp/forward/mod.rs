@@ -48,6 +48,10 @@ pub(crate) fn destination(
     plan: &Plan<'_>,
 ) -> Result<Option<Destination>, RespError> {
     session.last_command = Some(spec);
+    if let Plan::Action(Action::Exec) = plan {
+        return Ok(transaction::destination(session, spec));
+    }
+
     let access = access_of(plan, session.database);
     if matches!(access, Access::Watch(_)) || matches!(plan, Plan::Action(Action::Blocking(_))) {
         return Ok(None);

@@ -1,5 +1,8 @@
 //! Splits a pipeline into one batch per destination, sends the batches concurrently, and returns the responses in request
 //! order. A batch stops early if its responses are large, and resumes after the client has received them.
+//!
+//! A transaction within one partition joins that partition's batch at its EXEC. The node answers MULTI and the queued commands
+//! at once, but holds their replies back until the earlier requests have theirs.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
@@ -8,15 +11,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_redis::{Action, CommandSpec, Flags, Naming, Plan, Source};
 use kvd_resp::answers;
-use kvd_resp::encode::Protocol;
+use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{RespError, UNKNOWN_OUTCOME_PREFIX};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_rest::reads::Reads;
-use kvd_store::{Access, Account, BatchResponse, CLIENTS, Group, Published, RespBatch, Route, Store, StoreError};
+use kvd_store::{
+    Access, Account, BatchResponse, CLIENTS, Charge, Group, Published, RespBatch, Route, Store, StoreError,
+};
 use memchr::memmem::Finder;
 use tracing::warn;
 
 use crate::resp::access::{access_of, publishing};
+use crate::resp::commands::transaction::begin_exec;
 use crate::resp::service::Service;
 use crate::resp::session::Session;
 
@@ -24,6 +30,8 @@ use crate::resp::session::Session;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination {
     Group(Group),
+    /// In a partition, after all earlier requests and before all later ones. This is for transactions that may publish messages.
+    PartitionInOrder(u16),
     /// In this node's store, which coordinates several partitions.
     Several,
 }
@@ -33,24 +41,34 @@ pub(crate) struct Part<'r> {
     pub(crate) destination: Destination,
     /// The requests that have not run yet.
     pub(crate) batch: RespBatch,
-    /// The plans of those requests, if they have been parsed. They are used if the batch runs on this node.
+    /// The plans of the batch's entries, if they have been parsed. They are used if the batch runs on this node.
     plans: Vec<Plan<'r>>,
     /// The responses that have not been passed to the client yet.
     pub(crate) done: BatchResponse,
     /// The client's account in the clients' budget.
     account: Arc<Account>,
+    /// The memory of the large transactions in the batch.
+    charges: Vec<Charge>,
 }
 
 /// Routed requests whose responses are not in the output yet.
 #[derive(Default)]
 pub(crate) struct Pending<'r> {
     parts: Vec<Part<'r>>,
-    /// The original request order, as runs of (part index, request count).
-    order: VecDeque<(usize, usize)>,
+    /// The original order of the responses.
+    order: VecDeque<Run>,
     /// Whether the parts have been sent, after which no request may join them.
     is_sent: bool,
     /// The error for the requests that have not run, if the pipeline has been cancelled.
     pub(crate) refusal: Option<&'static str>,
+}
+
+/// Consecutive responses with the same source.
+enum Run {
+    /// The next `missing` responses of the part at `index`.
+    Part { index: usize, missing: usize },
+    /// Replies that this node has written itself.
+    Held(Box<Output>),
 }
 
 /// Returns the store of a session that forwards requests.
@@ -73,9 +91,14 @@ pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
 /// Records where a request may write. After a write, reads are linearizable, so that the client reads its own writes.
 pub(crate) fn note_writes(session: &mut Session<'_>, access: &Access<'_>, route: Route) {
     if access.writes() {
-        session.receipt.reads = Reads::Linearizable;
-        session.written.insert(if let Route::Partition { number, .. } = route { Some(number) } else { None });
+        note_write(session, route);
     }
+}
+
+/// Works like [`note_writes`], for a request that is known to write.
+pub(crate) fn note_write(session: &mut Session<'_>, route: Route) {
+    session.receipt.reads = Reads::Linearizable;
+    session.written.insert(if let Route::Partition { number, .. } = route { Some(number) } else { None });
 }
 
 /// Caches the script that a request contains, if any, so that this node can pass it to a leader that lacks it. Fails if the
@@ -95,6 +118,10 @@ pub(crate) fn cache_script(session: &Session<'_>, plan: &Plan<'_>) -> Result<(),
 pub(crate) struct SubscriberCounts(HashMap<(&'static str, Bytes), Bytes>);
 
 impl SubscriberCounts {
+    pub(crate) fn extend(&mut self, later: SubscriberCounts) {
+        self.0.extend(later.0);
+    }
+
     /// Returns the reply to a request in a transaction. Only the leader of the node group has subscribers, so its count replaces
     /// the `answer` that a partition has given to PUBLISH.
     pub(crate) fn correct(&self, spec: &CommandSpec, request: &Request<'_>, answer: Bytes) -> Bytes {
@@ -135,7 +162,7 @@ impl Part<'_> {
         let batch = RespBatch::new(&session.login.principal, session.database, is_resp3, session.receipt.reads);
         // The session of a forwarded batch has no account. It forwards only the messages of its commits.
         let account = session.account().map_or_else(|| Account::new(&CLIENTS, None), Arc::clone);
-        Part { destination, batch, plans: Vec::new(), done: BatchResponse::default(), account }
+        Part { destination, batch, plans: Vec::new(), done: BatchResponse::default(), account, charges: Vec::new() }
     }
 
     /// Creates a part with a single request.
@@ -145,19 +172,33 @@ impl Part<'_> {
         part
     }
 
+    /// Ends the session's transaction, and appends it to the batch.
+    fn push_transaction(&mut self, session: &mut Session<'_>) {
+        let (queue, checks) = begin_exec(session).expect("only a valid transaction has a destination");
+        for (spec, request) in queue.queued() {
+            let plan = spec.plan(&request.in_database(session.database));
+            let plan = plan.expect("only a valid transaction has a destination");
+            self.batch.add_access(&access_of(&plan, session.database));
+        }
+
+        self.batch.push_transaction(&queue.requests, checks);
+        self.charges.extend(session.charge_queue(&queue));
+    }
+
     /// Runs the remaining requests once.
     async fn run(&self, service: &Service, store: &Store) -> BatchResponse {
         let local = async |store: &Store| (service.run_batch)(service, store, &self.batch, &self.plans).await;
         let done = match self.destination {
             Destination::Group(group) => store.forward(group, &self.batch, local).await,
+            Destination::PartitionInOrder(number) => store.forward(Group::Partition(number), &self.batch, local).await,
             Destination::Several => local(store).await.ok_or(StoreError::NoResponseMemory),
         };
-        done.unwrap_or_else(|error| self.batch.refused(self.batch.requests.len(), &error.to_resp("")))
+        done.unwrap_or_else(|error| self.batch.all_refused(&error.to_resp("")))
     }
 
     fn accept(&mut self, done: BatchResponse, service: &Service) {
         self.done = BatchResponse { answers: self.account.track(done.answers), ..done };
-        self.batch.requests.remove_first(self.done.count);
+        self.batch.remove_first(self.done.count);
         self.plans.drain(..self.done.count.min(self.plans.len()));
         if self.done.answers.is_empty() {
             self.batch.scripts = Some(service.shared.scripts.texts(&self.batch.requests).map(Into::into).collect());
@@ -207,9 +248,27 @@ impl<'r> Pending<'r> {
         !self.is_sent && self.parts.first().is_none_or(is_independent)
     }
 
+    /// Returns whether requests are pending, and [`Pending::hold_reply`] can add a reply behind them.
+    pub(crate) fn can_hold_reply(&self) -> bool {
+        !self.is_empty() && !self.is_sent
+    }
+
+    /// Calls `write`, and holds its reply back until the pending requests have theirs.
+    pub(crate) fn hold_reply<'s>(&mut self, session: &mut Session<'s>, write: impl FnOnce(&mut Session<'s>)) {
+        if !matches!(self.order.back(), Some(Run::Held(_))) {
+            self.order.push_back(Run::Held(Box::new(Output::new(session.output.protocol()))));
+        }
+        let Some(Run::Held(held)) = self.order.back_mut() else { unreachable!("added above") };
+
+        std::mem::swap(&mut session.output, held);
+        write(session);
+        std::mem::swap(&mut session.output, held);
+    }
+
+    /// Adds a request. An EXEC ends the session's transaction, and adds that instead.
     pub(crate) fn push(
         &mut self,
-        session: &Session<'_>,
+        session: &mut Session<'_>,
         destination: Destination,
         request: &Request<'_>,
         plan: Plan<'r>,
@@ -219,11 +278,17 @@ impl<'r> Pending<'r> {
             self.parts.len() - 1
         });
 
-        self.parts[index].batch.push(request, &access_of(&plan, session.database));
-        self.parts[index].plans.push(plan);
+        let part = &mut self.parts[index];
+        if let Plan::Action(Action::Exec) = plan {
+            part.push_transaction(session);
+        } else {
+            part.batch.push(request, &access_of(&plan, session.database));
+        }
+        part.plans.push(plan);
+
         match self.order.back_mut() {
-            Some((last, count)) if *last == index => *count += 1,
-            _ => self.order.push_back((index, 1)),
+            Some(Run::Part { index: last, missing }) if *last == index => *missing += 1,
+            _ => self.order.push_back(Run::Part { index, missing: 1 }),
         }
     }
 
@@ -240,16 +305,24 @@ impl<'r> Pending<'r> {
             join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
         }
 
-        while let Some((index, missing)) = self.order.front_mut() {
+        while let Some(run) = self.order.front_mut() {
             if session.is_output_full() || session.needs_review {
                 return false;
             }
 
-            let part = &mut self.parts[*index];
+            let (part, missing) = match run {
+                Run::Part { index, missing } => (&mut self.parts[*index], missing),
+                Run::Held(replies) => {
+                    let len = replies.len();
+                    session.output.take_from(replies, len);
+                    self.order.pop_front();
+                    continue;
+                }
+            };
             if part.done.answers.is_empty() {
                 session.settle();
                 if let Some(error) = self.refusal {
-                    part.accept(part.batch.refused(part.batch.requests.len(), error), session.service);
+                    part.accept(part.batch.all_refused(error), session.service);
                 }
             }
             Box::pin(part.ask(session.service, store)).await;
@@ -263,7 +336,7 @@ impl<'r> Pending<'r> {
             };
             part.done.count -= count;
             *missing -= count;
-            self.order.pop_front_if(|(_, missing)| *missing == 0);
+            self.order.pop_front_if(|run| matches!(run, Run::Part { missing: 0, .. }));
             pass(session, answers);
         }
 

@@ -1,5 +1,8 @@
 //! Forwards WATCH and EXEC. The node keeps the queue and the watched revisions, so a transaction survives a leader change. At
 //! EXEC, the commands with keys run at their destination, and the node fills in the other responses.
+//!
+//! A transaction that one partition can answer completely travels in that partition's batch, with the rest of its pipeline. Any
+//! other transaction waits for the earlier requests, and is sent alone.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -57,6 +60,42 @@ pub(crate) async fn watch(
     Ok(())
 }
 
+/// Returns the destination of the session's transaction, if it can join a batch. Otherwise [`exec`] must run it, or report why it
+/// cannot run.
+pub(crate) fn destination(session: &mut Session<'_>, exec: &CommandSpec) -> Option<Destination> {
+    let queue = session.queue.as_ref().filter(|queue| !queue.has_failed && !queue.specs.is_empty())?;
+    if !session.has_small_transaction() || !session.server.member()?.cluster().supports_batched_transactions() {
+        return None;
+    }
+
+    let partitions = store_of(session).partitions()?;
+    let mut route =
+        Access::Checks(&Vec::from_iter(session.watched.checks())).extend_route(Route::AnyPartition, partitions);
+    let mut writes = false;
+    let mut may_publish = false;
+    for (spec, request) in queue.queued() {
+        let plan = spec.plan(&request.in_database(session.database)).ok()?;
+        let access = access_of(&plan, session.database);
+        let command_route = access.route(partitions);
+        if matches!(command_route, Route::Here | Route::Everywhere) {
+            return None;
+        }
+
+        parts::cache_script(session, &plan).ok()?;
+        route = access.extend_route(route, partitions);
+        writes |= access.writes() && command_route != Route::NodeGroup;
+        may_publish |= matches!(plan, Plan::Action(Action::Publish { .. } | Action::Eval(_)));
+    }
+
+    let destination = layout::destination_of(session, route, exec, false).ok()?;
+    let Destination::Group(Group::Partition(number)) = destination else { return None };
+    if writes {
+        parts::note_write(session, route);
+    }
+    Some(if may_publish { Destination::PartitionInOrder(number) } else { destination })
+}
+
+/// Runs a transaction on its own.
 pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Result<(), RespError> {
     let (queue, checks) = begin_exec(session)?;
     let _charged = session.charge_queue(&queue);

@@ -1,6 +1,8 @@
 //! The RPCs that carry Redis commands to another node. A batch includes all the connection state that its requests need, so
 //! any leader can execute it.
 
+use std::iter;
+use std::ops::Range;
 use std::time::Duration;
 
 use ::bytes::Bytes;
@@ -18,7 +20,7 @@ use crate::auth::authorize::Principal;
 use crate::error::StoreError;
 use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 
-/// A batch of RESP requests that run in order.
+/// A batch of RESP requests that run in order. Each of its [entries](BatchEntry) gets one response.
 #[derive(Debug, Encode, Decode)]
 pub struct RespBatch {
     #[n(0)]
@@ -47,6 +49,27 @@ pub struct RespBatch {
     /// The ID of the client's ticket. If set, the only request is a blocking command.
     #[n(9)]
     pub ticket: Option<u64>,
+    /// The transactions among the requests, in order. An older node would run their commands separately, and must not get any.
+    #[n(10)]
+    transactions: Option<Vec<BatchTransaction>>,
+}
+
+/// Consecutive requests of a batch that run atomically.
+#[derive(Debug, Encode, Decode)]
+struct BatchTransaction {
+    /// The indexes of the requests, of which there is at least one.
+    #[n(0)]
+    requests: Range<usize>,
+    #[n(1)]
+    watched: Vec<WatchedKey>,
+}
+
+/// A single request of a batch, or one of its transactions.
+pub struct BatchEntry<'b> {
+    /// The indexes of the requests.
+    pub requests: Range<usize>,
+    /// The watched keys of a transaction. `None` for a single request.
+    pub watched: Option<&'b [WatchedKey]>,
 }
 
 /// The wire form of [`Reads`], without the revision.
@@ -100,7 +123,8 @@ impl Published {
 /// The result of executing a batch.
 #[derive(Debug, Default, Encode, Decode)]
 pub struct BatchResponse {
-    /// The number of requests that ran, counted from the start of the batch.
+    /// The number of entries that ran, counted from the start of the batch. If the whole batch is a transaction, each of its
+    /// requests counts.
     #[n(0)]
     pub count: usize,
     #[cbor(n(1), with = "bytes")]
@@ -170,6 +194,7 @@ impl RespBatch {
             scripts: None,
             locks: Some(LockSet::NONE),
             ticket: None,
+            transactions: None,
         }
     }
 
@@ -188,7 +213,57 @@ impl RespBatch {
         self.requests.share(request);
     }
 
-    fn add_access(&mut self, access: &Access<'_>) {
+    /// Appends a transaction, which must have a request. The caller passes the access of each to [`RespBatch::add_access`].
+    pub fn push_transaction(&mut self, requests: &Requests, checks: Vec<Check<'static>>) {
+        if self.transactions.is_none() {
+            // Appending to the shared read buffer would copy all of it, once for each partition.
+            for request in std::mem::take(&mut self.requests).iter() {
+                self.requests.push(&request);
+            }
+        }
+
+        let start = self.requests.len();
+        for request in requests.iter() {
+            self.requests.push(&request);
+        }
+
+        self.add_access(&Access::Checks(&checks));
+        let watched = checks.into_iter().map(WatchedKey::of).collect();
+        let transaction = BatchTransaction { requests: start..self.requests.len(), watched };
+        self.transactions.get_or_insert_default().push(transaction);
+    }
+
+    /// Returns the entries in order. Each request is an entry if the whole batch is a transaction.
+    pub fn entries(&self) -> impl Iterator<Item = BatchEntry<'_>> {
+        let mut transactions = self.transactions.iter().flatten().peekable();
+        let mut next = 0;
+        iter::from_fn(move || {
+            let entry = match transactions.next_if(|transaction| transaction.requests.start == next) {
+                Some(BatchTransaction { requests, watched }) => {
+                    BatchEntry { requests: requests.clone(), watched: Some(watched) }
+                }
+                None if next < self.requests.len() => BatchEntry { requests: next..next + 1, watched: None },
+                None => return None,
+            };
+            next = entry.requests.end;
+            Some(entry)
+        })
+    }
+
+    /// Removes the first `count` entries.
+    pub fn remove_first(&mut self, count: usize) {
+        let end = self.entries().take(count).last().map_or(0, |entry| entry.requests.end);
+        self.requests.remove_first(end);
+
+        let Some(transactions) = &mut self.transactions else { return };
+        transactions.retain(|transaction| transaction.requests.start >= end);
+        for BatchTransaction { requests, .. } in transactions {
+            *requests = requests.start - end..requests.end - end;
+        }
+    }
+
+    /// Adds the latches and the consistency level that a request needs.
+    pub fn add_access(&mut self, access: &Access<'_>) {
         // Only reads of named keys may return stale data.
         if !access.is_key_read() {
             self.freshness = Freshness::Linearizable;
@@ -211,13 +286,18 @@ impl RespBatch {
         self.watched = Some(checks.into_iter().map(WatchedKey::of).collect());
     }
 
-    /// Returns a result in which the first `count` requests fail with this error.
+    /// Returns a result in which the first `count` entries fail with this error.
     pub fn refused(&self, count: usize, text: &str) -> BatchResponse {
         let answers = format!("-{text}\r\n").repeat(if self.watched.is_some() { 1 } else { count });
         BatchResponse { count, answers: answers.into(), ..BatchResponse::default() }
     }
 
-    /// Returns a response in which only the first request fails, or else the whole transaction.
+    /// Returns a response in which all entries fail with this error.
+    pub fn all_refused(&self, text: &str) -> BatchResponse {
+        self.refused(self.entries().count(), text)
+    }
+
+    /// Returns a response in which only the first entry fails, or else the whole transaction.
     pub fn first_refused(&self, text: &str) -> BatchResponse {
         self.refused(if self.watched.is_some() { self.requests.len() } else { 1 }, text)
     }
