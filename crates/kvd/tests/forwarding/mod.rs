@@ -2,6 +2,7 @@
 
 mod loading;
 mod reads;
+mod round_trips;
 mod terms;
 mod transfers;
 
