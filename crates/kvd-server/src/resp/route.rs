@@ -112,7 +112,8 @@ pub(crate) async fn route<'s, 'r>(
         (_, plan) => matches!(plan, Some((_, Plan::Action(Action::Multi)))),
     };
     let held = spec.filter(|_| may_join && only_queues && pending.can_hold_reply());
-    let joins = held.is_some() || may_join && matches!(destination, Ok(Some(to)) if pending.accepts(to));
+    let is_accepted = matches!((&destination, &plan), (Ok(Some(to)), Some((_, plan))) if pending.accepts(*to, plan));
+    let joins = held.is_some() || may_join && is_accepted;
     if !joins && !pending.is_empty() {
         if !session.wait(async |session| pending.drain(session).await).await {
             return Next::Full;
@@ -154,7 +155,7 @@ pub(crate) async fn route<'s, 'r>(
                 stopwatch.lap(session, index);
             }
             stopwatch.note(index, spec);
-            pending.push(session, to, &request, plan);
+            pending.push(session, to, request, plan);
         }
         (_, Some((spec, Plan::Action(action)))) if session.store.is_some_and(|store| !store.has_keys()) => {
             stopwatch.lap(session, index);

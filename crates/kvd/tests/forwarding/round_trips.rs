@@ -201,3 +201,20 @@ fn a_partition_runs_the_transactions_of_a_pipeline_without_waiting_for_each() {
         }
     }
 }
+
+#[test]
+fn the_writes_of_a_pipeline_do_not_wait_for_the_messages_between_them() {
+    let (nodes, _, leader) = start_partitions(SETTINGS);
+    let connection = &mut open(&nodes[leader]);
+    expect(connection, "SET {k}a 0", &["OK"]);
+    let before = count_sets(&nodes[leader]);
+
+    signal_others(&nodes, leader, Signal::STOP);
+    connection.send("SET {k}a 1\r\nPUBLISH news m\r\n".repeat(5).as_bytes());
+    eventually(|| count_sets(&nodes[leader]) >= before + 5.0);
+
+    signal_others(&nodes, leader, Signal::CONT);
+    for reply in ["OK", "(integer) 0"].repeat(5) {
+        assert_eq!(connection.read().to_string(), reply);
+    }
+}

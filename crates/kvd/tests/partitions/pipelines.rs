@@ -1,6 +1,8 @@
-//! Tests that the transactions of a pipeline, which travel in the batches of their partitions, behave as on a standalone server.
+//! Tests that the transactions and messages of a pipeline, which travel in batches, behave as on a standalone server.
 //!
 //! With 4 partitions, key `b` is in partition 0, `c` in 1, `d` in 2 and `a` in 3.
+
+use std::{iter, thread};
 
 use kvd_testkit::{Nodes, RespConnection, Server};
 
@@ -26,7 +28,7 @@ const PIPELINES: [&str; 12] = [
 /// Sends inline commands in one write, and returns all their replies.
 fn run(connection: &mut RespConnection, commands: &str) -> Vec<String> {
     connection.send(format!("{}\r\nECHO end\r\n", commands.replace("; ", "\r\n")).as_bytes());
-    let replies = std::iter::repeat_with(|| connection.read().to_string());
+    let replies = iter::repeat_with(|| connection.read().to_string());
     replies.take_while(|reply| reply != "\"end\"").collect()
 }
 
@@ -95,5 +97,37 @@ fn the_messages_of_pipelined_transactions_keep_their_order() {
         for number in 0..10 {
             assert_eq!(subscriber.read().to_string(), format!(r#"["message", "news", "{number}"]"#));
         }
+    }
+}
+
+#[test]
+fn a_message_follows_the_earlier_writes_and_messages_of_its_pipeline() {
+    let nodes = Nodes::start(4, 3);
+    let subscriber = &mut open(&nodes[0]);
+    subscriber.run_line("SUBSCRIBE news");
+    let reader = &mut open(&nodes[0]);
+    let script = r#"EVAL "return redis.call('publish', 'news', ARGV[1])" 1 c"#;
+
+    // Large replies stop a partition's batch before its later writes.
+    for (node, value_bytes) in nodes.iter().flat_map(|node| [(node, 1), (node, 600_000)]) {
+        let connection = &mut open(node);
+        connection.command(&["MSET", "{a}large", &"v".repeat(value_bytes), "a", "0", "b", "0"]);
+        let round = |number| {
+            let publish = if number % 7 == 0 { script } else { "PUBLISH news" };
+            format!("GET {{a}}large; INCR a; INCR b; {publish} {number}")
+        };
+        let pipeline = Vec::from_iter((1..=20).map(round)).join("; ");
+
+        thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(run(connection, &pipeline).len(), 20 * 4));
+            for number in 1..=20 {
+                assert_eq!(subscriber.read().to_string(), format!(r#"["message", "news", "{number}"]"#));
+                // A script runs concurrently with the requests for other partitions.
+                for key in if number % 7 == 0 { &[][..] } else { &["a", "b"] } {
+                    let value: u32 = reader.run_line(&format!("GET {key}")).trim_matches('"').parse().unwrap();
+                    assert!(value >= number, "message {number} has overtaken a write of {key}");
+                }
+            }
+        });
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! A transaction within one partition joins that partition's batch at its EXEC. The node answers MULTI and the queued commands
 //! at once, but holds their replies back until the earlier requests have theirs.
+//!
+//! A message must follow the writes that precede it. The partitions therefore run their batches first, and the messages of the
+//! pipeline then travel together. As on a standalone server, a message can also follow later writes of its pipeline.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
@@ -36,6 +39,9 @@ pub(crate) enum Destination {
     Several,
 }
 
+/// The destination of the requests that publish messages.
+const NODES: Destination = Destination::Group(Group::Nodes);
+
 /// The requests of one client for one destination.
 pub(crate) struct Part<'r> {
     pub(crate) destination: Destination,
@@ -57,6 +63,8 @@ pub(crate) struct Pending<'r> {
     parts: Vec<Part<'r>>,
     /// The original order of the responses.
     order: VecDeque<Run>,
+    /// The requests for the node group, which publish messages. They enter their part once the writes before them have run.
+    messages: Vec<(Request<'r>, Plan<'r>)>,
     /// Whether the parts have been sent, after which no request may join them.
     is_sent: bool,
     /// The error for the requests that have not run, if the pipeline has been cancelled.
@@ -76,10 +84,14 @@ pub(crate) fn store_of<'s>(session: &Session<'s>) -> &'s Store {
     session.store.expect("only a loaded store routes requests")
 }
 
+fn may_report_unknown_outcome(answers: &[u8]) -> bool {
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(UNKNOWN_OUTCOME_PREFIX));
+    FINDER.find(answers).is_some()
+}
+
 /// Appends responses from a partition to the output unchanged.
 pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
-    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(UNKNOWN_OUTCOME_PREFIX));
-    session.needs_review |= FINDER.find(&answers).is_some();
+    session.needs_review |= may_report_unknown_outcome(&answers);
 
     session.output.note_foreign_replies();
     match session.account() {
@@ -135,7 +147,7 @@ impl SubscriberCounts {
 /// Sends the messages of commits to the leader of the node group.
 pub(crate) async fn publish_all(session: &Session<'_>, messages: &[Published]) -> SubscriberCounts {
     let store = session.service.worker.store().expect("only a loaded store commits");
-    let mut part = Part::new(session, Destination::Group(Group::Nodes));
+    let mut part = Part::new(session, NODES);
     let command = |message: &Published| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
     for message in messages {
         let arguments = [command(message).as_bytes(), &message.channel, &message.text];
@@ -155,7 +167,7 @@ pub(crate) async fn publish_all(session: &Session<'_>, messages: &[Published]) -
     SubscriberCounts(counts)
 }
 
-impl Part<'_> {
+impl<'r> Part<'r> {
     /// Creates an empty part with a session's state.
     pub(crate) fn new(session: &Session<'_>, destination: Destination) -> Self {
         let is_resp3 = session.output.protocol() == Protocol::Resp3;
@@ -172,6 +184,11 @@ impl Part<'_> {
         part
     }
 
+    fn push(&mut self, request: &Request<'_>, plan: Plan<'r>) {
+        self.batch.push(request, &access_of(&plan, self.batch.database));
+        self.plans.push(plan);
+    }
+
     /// Ends the session's transaction, and appends it to the batch.
     fn push_transaction(&mut self, session: &mut Session<'_>) {
         let (queue, checks) = begin_exec(session).expect("only a valid transaction has a destination");
@@ -182,7 +199,15 @@ impl Part<'_> {
         }
 
         self.batch.push_transaction(&queue.requests, checks);
+        self.plans.push(Plan::Action(Action::Exec));
         self.charges.extend(session.charge_queue(&queue));
+    }
+
+    /// Returns whether all requests have run with a known outcome, and their own messages have been published.
+    fn is_complete(&self) -> bool {
+        self.batch.requests.is_empty()
+            && self.done.messages.is_empty()
+            && !may_report_unknown_outcome(&self.done.answers)
     }
 
     /// Runs the remaining requests once.
@@ -238,14 +263,14 @@ impl<'r> Pending<'r> {
         self.parts.is_empty()
     }
 
-    /// Returns whether a request may run concurrently with the pending ones. Only requests for single partitions are independent:
-    /// a PUBLISH or a cross-partition request must keep its place among the others.
-    pub(crate) fn accepts(&self, destination: Destination) -> bool {
-        let is_partition = |destination| matches!(destination, Destination::Group(Group::Partition(_)));
-        let is_independent = |part: &Part<'_>| {
-            part.destination == destination || is_partition(part.destination) && is_partition(destination)
-        };
-        !self.is_sent && self.parts.first().is_none_or(is_independent)
+    /// Returns whether a request may join the pending ones. Only messages and requests for single partitions can be reordered. A
+    /// script can publish, so it must not overtake a message.
+    pub(crate) fn accepts(&self, destination: Destination, plan: &Plan<'_>) -> bool {
+        let is_group = |destination| matches!(destination, Destination::Group(_));
+        let is_independent =
+            |part: &Part<'_>| part.destination == destination || is_group(part.destination) && is_group(destination);
+        let overtakes_message = !self.messages.is_empty() && matches!(plan, Plan::Action(Action::Eval(_)));
+        !self.is_sent && !overtakes_message && self.parts.first().is_none_or(is_independent)
     }
 
     /// Returns whether requests are pending, and [`Pending::hold_reply`] can add a reply behind them.
@@ -270,7 +295,7 @@ impl<'r> Pending<'r> {
         &mut self,
         session: &mut Session<'_>,
         destination: Destination,
-        request: &Request<'_>,
+        request: Request<'r>,
         plan: Plan<'r>,
     ) {
         let index = self.parts.iter().position(|part| part.destination == destination).unwrap_or_else(|| {
@@ -279,12 +304,11 @@ impl<'r> Pending<'r> {
         });
 
         let part = &mut self.parts[index];
-        if let Plan::Action(Action::Exec) = plan {
-            part.push_transaction(session);
-        } else {
-            part.batch.push(request, &access_of(&plan, session.database));
+        match plan {
+            _ if destination == NODES => self.messages.push((request, plan)),
+            Plan::Action(Action::Exec) => part.push_transaction(session),
+            _ => part.push(&request, plan),
         }
-        part.plans.push(plan);
 
         match self.order.back_mut() {
             Some(Run::Part { index: last, missing }) if *last == index => *missing += 1,
@@ -302,7 +326,8 @@ impl<'r> Pending<'r> {
 
         session.settle();
         if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 && self.refusal.is_none() {
-            join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
+            let partitions = self.parts.iter_mut().filter(|part| part.destination != NODES);
+            join_all(partitions.map(|part| part.prefetch(session.service, store))).await;
         }
 
         while let Some(run) = self.order.front_mut() {
@@ -310,8 +335,8 @@ impl<'r> Pending<'r> {
                 return false;
             }
 
-            let (part, missing) = match run {
-                Run::Part { index, missing } => (&mut self.parts[*index], missing),
+            let (index, missing) = match run {
+                Run::Part { index, missing } => (*index, missing),
                 Run::Held(replies) => {
                     let len = replies.len();
                     session.output.take_from(replies, len);
@@ -319,6 +344,17 @@ impl<'r> Pending<'r> {
                     continue;
                 }
             };
+
+            // While a partition is incomplete, only the messages whose turn has come are certain to follow their writes.
+            let part = &self.parts[index];
+            if part.destination == NODES && part.batch.requests.is_empty() && part.done.answers.is_empty() {
+                let count = if self.parts.iter().all(Part::is_complete) { self.messages.len() } else { *missing };
+                for (request, plan) in self.messages.drain(..count) {
+                    self.parts[index].push(&request, plan);
+                }
+            }
+
+            let part = &mut self.parts[index];
             if part.done.answers.is_empty() {
                 session.settle();
                 if let Some(error) = self.refusal {
