@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Performs rolling upgrades under load. $1 is cargo's target directory.
 #
-#   release: from the last release to this version, without and with partitions.
+#   release: from the last release to this version, without and with partitions. The members are RTT_MS apart, 10 by default.
 #   chain:   from the first version with clusters to this version, and then to a simulated next version, whose members write a
 #            new kind of log entry once all of them can read it.
 #
@@ -33,8 +33,8 @@ current=${BIN_DIR:-$target/quick}
 if [[ $only != chain ]]; then
     [[ -n ${OLDER:-} ]] || build_commit "$last"
     versions=${OLDER:-$target/release-$last/quick},$current
-    upgrade --versions "$versions"
-    upgrade --versions "$versions" --partitions 4
+    upgrade --versions "$versions" --rtt-ms "${RTT_MS:-10}"
+    upgrade --versions "$versions" --rtt-ms "${RTT_MS:-10}" --partitions 4
 fi
 
 if [[ $only != release ]]; then

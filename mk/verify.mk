@@ -60,6 +60,7 @@ RUNS ?= 1
 JOBS ?= 1
 SEED ?= 1
 PARTITIONS ?= none 4
+RTT_MS ?= $(if $(PLANT),0,10)
 SUMMARY ?= bench/results/cluster-faults.json
 TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
 TESTED := $(if $(PLANT),$(TARGET_DIR)/failpoints,$(RELEASE_BIN))
@@ -84,13 +85,21 @@ run-faults = xargs -r -L 1 -P $1 $(TRIALS) faults --bin-dir $(TESTED) --seconds 
 CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB)) $(addprefix --link-mbit=,$(LINK_MBIT)) \
 	$(addprefix --rtt-ms=,$(RTT_MS))
 
-cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of SECONDS=60 for each of PARTITIONS="none 4"; see docs/internals/testing.md
-	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(addprefix --partitions=,$(filter-out none,$(count))))) } \
+# $(call partition-flags,COUNT) are the flags for one word of PARTITIONS. A run begins with the faults that most endanger batches in
+# flight. With partitions, `Lead` would transfer only the nodes' Raft group, whereas `Sigterm` transfers the leader's partitions.
+partition-flags = $(addprefix --partitions=,$(filter-out none,$1)) \
+	$(if $(FAULT)$(PLANT),,$(addprefix --begin-with=,SlowFollower $(if $(filter none,$1),Lead,Sigterm) CutOffLeader))
+
+cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of three fixed faults and SECONDS=60 of others, for each of PARTITIONS="none 4"; see docs/internals/testing.md
+	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(call partition-flags,$(count)))) } \
 		| $(call run-faults,$(JOBS))
 
 # The groups of runs in cluster-faults-all. Those of HEAVY_RUNS need the whole machine, so they ignore JOBS.
-RUNS_plain = $(call fault-runs,16,0,) $(call fault-runs,4,16,--members=5)
-RUNS_partitions = $(call fault-runs,20,20,--partitions=4)
+# Most runs have a delay, so that batches overlap. Some have none, because a fast network provokes other races.
+RUNS_plain = $(call fault-runs,8,0,--rtt-ms=10) $(call fault-runs,4,8,--rtt-ms=2) $(call fault-runs,4,12,) \
+	$(call fault-runs,4,16,--rtt-ms=10 --members=5)
+RUNS_partitions = $(call fault-runs,12,20,--rtt-ms=10 --partitions=4) $(call fault-runs,4,32,--rtt-ms=2 --partitions=4) \
+	$(call fault-runs,4,36,--partitions=4)
 RUNS_rtt40 = $(call fault-runs,2,40,--rtt-ms=40) $(call fault-runs,1,42,--rtt-ms=40 --partitions=4)
 RUNS_rtt150 = $(call fault-runs,2,43,--rtt-ms=150) $(call fault-runs,1,45,--rtt-ms=150 --partitions=4)
 RUNS_partitions64 = $(call fault-runs,3,46,--partitions=64)
@@ -105,9 +114,9 @@ cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or 
 	@$(call chosen-runs,$(LIGHT_RUNS)) | $(call run-faults,$(JOBS)); light=$$?; \
 		$(call chosen-runs,$(HEAVY_RUNS)) | $(call run-faults,1) && exit $$light
 
-cluster-upgrade: has-ip has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first version with clusters, and to a simulated next one
+cluster-upgrade: has-ip has-tc has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first version with clusters, and to a simulated next one
 	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
-		bash dist/try-upgrade.sh $(TARGET_DIR)
+		RTT_MS='$(RTT_MS)' bash dist/try-upgrade.sh $(TARGET_DIR)
 
 # The test mounts file systems in a private namespace. ext4 needs a loop device, which only root can use.
 SOAK_FILE_SYSTEM = $(if $(and $(IS_ROOT),$(wildcard /dev/loop-control)),ext4,tmpfs)

@@ -40,9 +40,9 @@ pub(crate) fn check_members(
                 return Err(format!(
                     "{} has {:?} for {key}, but {} has {:?}",
                     group.name(0),
-                    listings[0].get(key),
+                    listings[0].get(key).map(abridged),
                     group.name(at),
-                    other.get(key)
+                    other.get(key).map(abridged)
                 ));
             }
         }
@@ -66,6 +66,11 @@ pub(crate) fn check_members(
         }
         None => Ok(()),
     }
+}
+
+/// Describes a value without repeating all of a large one.
+fn abridged((value, etag): &(String, Etag)) -> String {
+    format!("{value:.60} ({} bytes, ETag {etag})", value.len())
 }
 
 /// Lists the keys of every member after it has applied the newest commit of each partition.

@@ -12,6 +12,7 @@
 //! | `trial`, `round` | a run, and one of its rounds: a fault under load, then the checks |
 //! | `faults` | injecting and repairing each fault |
 //! | `clients` | the load during a round, and the checks of its responses |
+//! | `overlap` | counting the batches that are in flight together |
 //! | `preload`, `contents` | the data that every member must hold |
 //! | `settle` | waiting for full redundancy, and testing it |
 //! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
@@ -31,6 +32,7 @@ mod links;
 mod load;
 mod logs;
 mod nodes;
+mod overlap;
 mod pools;
 mod preload;
 mod relay;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
-use std::thread::{self, Scope, ScopedJoinHandle};
+use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use kvd_testkit::history::linearizable::{KeyOperation, Operation, WriteResult};
@@ -12,10 +12,11 @@ use kvd_testkit::history::{Record, linearizable, merge, serializable};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
-    RESPONSE_MAX, RoundContext, across, conditions, expiry, functions, jobs, locks, registers, scripts, transactions,
-    writes,
+    RESPONSE_MAX, RoundContext, Threads, across, batching, conditions, expiry, functions, jobs, join, locks, registers,
+    scripts, transactions, writes,
 };
 use crate::group::Group;
+use crate::overlap::{self, Batches};
 use crate::settle::SETTLE;
 use crate::systems::System;
 use crate::time::{pass, until};
@@ -38,6 +39,8 @@ const FIRST_SELDOM: u32 = 1_000_000;
 pub(crate) struct OptionalWorkloads {
     pub(crate) has_scripts: bool,
     pub(crate) has_jobs: bool,
+    /// Whether clients use a hot key, renewed TTLs and large values.
+    pub(crate) has_batching: bool,
     /// Whether clients of a partitioned database also export and delete by prefix. Such a request locks every partition
     /// until all partitions have responded.
     pub(crate) holds_all: bool,
@@ -58,6 +61,8 @@ pub(crate) struct Outcome {
     pub(crate) jobs: usize,
     /// Acknowledged requests across partitions.
     pub(crate) across: across::Tally,
+    pub(crate) batching: Option<batching::Tally>,
+    pub(crate) batches: Batches,
     /// The longest time in which no write was acknowledged.
     pub(crate) longest_pause: Duration,
     /// The longest time that a write waited for its response.
@@ -68,14 +73,31 @@ pub(crate) struct Outcome {
 
 impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Outcome { acknowledged, unknown, failed, scripted, grants, jobs, across, longest_pause, slowest, recovery } =
-            self;
+        let Outcome {
+            acknowledged,
+            unknown,
+            failed,
+            scripted,
+            grants,
+            jobs,
+            across,
+            longest_pause,
+            slowest,
+            recovery,
+            ..
+        } = self;
         write!(f, "{acknowledged} writes, {unknown} unknown, {} scripts, {grants} locks, ", scripted.0 + scripted.1)?;
         if *jobs > 0 {
             write!(f, "{jobs} jobs, ")?;
         }
         if across.sums > 0 {
             write!(f, "{} transfers, {} sums, ", across.transfers, across.sums)?;
+        }
+        if let Some(tally) = self.batching {
+            write!(f, "{tally}, ")?;
+        }
+        if let Some(percent) = self.batches.percent() {
+            write!(f, "{percent}% of {} batches overlapped, ", self.batches.all)?;
         }
         write!(
             f,
@@ -89,7 +111,7 @@ impl std::fmt::Display for Outcome {
 pub(crate) fn during(
     group: &Group,
     context: &Arc<RoundContext>,
-    OptionalWorkloads { has_scripts, has_jobs, holds_all }: OptionalWorkloads,
+    OptionalWorkloads { has_scripts, has_jobs, has_batching, holds_all }: OptionalWorkloads,
     fault: impl FnOnce() -> Result<(), String>,
 ) -> (Outcome, Result<(), String>) {
     let is_kvd = group.system == System::Kvd;
@@ -105,6 +127,9 @@ pub(crate) fn during(
             .collect();
         let across = context.partitions.map(|_| scope.spawn(move || across::ask(context, holds_all)));
         let library_client = has_scripts.then(|| scope.spawn(move || functions::ask(context)));
+        let batching = has_batching.then(|| scope.spawn(move || batching::ask(context)));
+        let polled = group.addresses().into_iter().filter(|_| is_kvd);
+        let batch_counters = Vec::from_iter(polled.map(|member| scope.spawn(move || overlap::count(context, member))));
 
         pass(Duration::from_millis(500));
         let injected = fault();
@@ -124,6 +149,10 @@ pub(crate) fn during(
         }
         outcome.longest_pause = context.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
         let results: Vec<PartitionResults> = partition_clients.into_iter().map(PartitionClients::end).collect();
+        let batching = join(Vec::from_iter(batching)).pop().transpose();
+        for batches in join(batch_counters) {
+            outcome.batches += batches;
+        }
         outcome.slowest = *context.slowest.lock().unwrap_or_else(PoisonError::into_inner);
         outcome.grants = results.iter().map(|results| results.locks.len()).sum();
         let across = join(Vec::from_iter(across)).pop().transpose();
@@ -134,6 +163,7 @@ pub(crate) fn during(
             return Err(format!("a write had no response for {:.1?}; the limit is {RESPONSE_MAX:?}", outcome.slowest));
         }
         outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
+        outcome.batching = batching?;
         let watched = watcher.map(Watcher::end).transpose()?;
         if let Some(versions) = library_versions? {
             functions::check(context, &versions)?;
@@ -168,12 +198,6 @@ pub(crate) fn during(
 
     outcome.failed = context.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
     (outcome, checked)
-}
-
-type Threads<'scope, T> = Vec<ScopedJoinHandle<'scope, T>>;
-
-fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
-    clients.into_iter().map(|client| client.join().expect("it does not panic")).collect()
 }
 
 /// The clients of one partition.

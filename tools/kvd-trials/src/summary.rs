@@ -69,6 +69,11 @@ pub(crate) struct Run {
     pub(crate) transfers: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) checked_sums: u64,
+    /// The number of batches that the members proposed, and the share of them that overlapped an earlier batch in flight.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) batches: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) overlapping_percent: Option<u64>,
     /// The number of injections of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
     /// The violation that stopped the run, if any.

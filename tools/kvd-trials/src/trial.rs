@@ -17,6 +17,7 @@ use crate::faults::{Fault, Injection, LARGE_STORE_MB};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
+use crate::overlap::Batches;
 use crate::preload;
 use crate::round::{OptionalWorkloads, Outcome, during};
 use crate::summary::{self, Run};
@@ -26,6 +27,9 @@ use crate::time::pass;
 /// The largest partition count for which the test uses five nodes by default and sends requests that lock all
 /// partitions.
 const FEW_PARTITIONS: u16 = 8;
+
+/// The longest round trip at which the test sends requests that lock all partitions.
+const NEAR_RTT_MS: u32 = 10;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -50,12 +54,16 @@ pub(crate) struct Options {
     /// Limit each machine's link to this many Mbit/s once the store is loaded
     #[arg(long)]
     link_mbit: Option<u32>,
-    /// The round-trip time between members, from the start
-    #[arg(long)]
-    rtt_ms: Option<u32>,
+    /// The round-trip time between members, from the start. Unless it is 0, the run fails if batches do not overlap
+    #[arg(long, default_value_t = 0)]
+    rtt_ms: u32,
     /// Inject only these faults, in this order
     #[arg(long, value_enum, value_delimiter = ',', ignore_case = true, value_name = "NAME")]
     fault: Vec<Fault>,
+    /// Inject these faults first, and then the others. Their time does not count towards --seconds
+    #[arg(long, value_enum, value_delimiter = ',', ignore_case = true, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["fault", "plant"])]
+    begin_with: Vec<Fault>,
     /// The system under test
     #[arg(long, value_enum, default_value_t = System::Kvd)]
     system: System,
@@ -80,7 +88,7 @@ impl Options {
         let optional = [
             self.partitions.map(|partitions| format!("-{}partitions", partitions.count())),
             (self.store_mb >= LARGE_STORE_MB).then(|| format!("-{}MB", self.store_mb)),
-            self.rtt_ms.map(|ms| format!("-{ms}ms")),
+            (self.rtt_ms > 0).then(|| format!("-{}ms", self.rtt_ms)),
         ];
         format!("seed{}-{members}members{}", self.seed, String::from_iter(optional.into_iter().flatten()))
     }
@@ -113,7 +121,8 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     };
     let group = Group { lab, system: options.system, setup };
     let mut random = SmallRng::seed_from_u64(options.seed);
-    let schedule = Fault::schedule(&group, &options.fault, &mut random).map_err(anyhow::Error::msg)?;
+    let schedule =
+        Fault::schedule(&group, &options.fault, &options.begin_with, &mut random).map_err(anyhow::Error::msg)?;
 
     let mut run = Run {
         system: format!("{:?}", options.system).to_lowercase(),
@@ -128,14 +137,18 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 
     let created = Instant::now();
     run.flaw = prepare(&group, options, &mut run).err().map(|why| format!("before the first fault: {why}"));
-    let rtt = options.rtt_ms.map_or(String::new(), |_| format!(", measured round trip {} ms", run.rtt_ms));
+    let rtt = if options.rtt_ms > 0 { format!(", measured round trip {} ms", run.rtt_ms) } else { String::new() };
     let rate = options.link_mbit.map_or(String::new(), |_| format!(", measured rate {} Mbit/s", run.link_mbit));
     anstream::println!("{name}: setup took {:.1?}{rtt}{rate}", created.elapsed());
 
     let start = Instant::now();
-    let rounds_min = if group.setup.store_mb >= LARGE_STORE_MB { 2 } else { 1 };
+    let large_store_rounds = if group.setup.store_mb >= LARGE_STORE_MB { 2 } else { 0 };
+    let opening_rounds = options.begin_with.len() as u64;
+    let rounds_min = (opening_rounds + large_store_rounds).max(1);
+    let mut timed_from = start;
+    let mut batches = Batches::default();
     for fault in schedule.into_iter().cycle() {
-        if run.flaw.is_some() || run.rounds >= rounds_min && start.elapsed().as_secs() >= options.seconds {
+        if run.flaw.is_some() || run.rounds >= rounds_min && timed_from.elapsed().as_secs() >= options.seconds {
             break;
         }
 
@@ -149,14 +162,24 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         run.unknown += outcome.unknown;
         run.transfers += outcome.across.transfers;
         run.checked_sums += outcome.across.sums;
+        batches += outcome.batches;
         *run.faults.entry(format!("{fault:?}")).or_default() += 1;
         run.flaw = checked.err().map(|why| format!("{fault:?}: {why}"));
+        if run.rounds == opening_rounds {
+            timed_from = Instant::now();
+        }
     }
     run.seconds = start.elapsed().as_secs();
 
+    run.batches = batches.all;
+    run.overlapping_percent = batches.percent();
+    // A run with an injected bug must not mistake this failure for that bug.
+    let needs_overlap = options.rtt_ms > 0 && is_kvd && options.plant.is_none();
+    let missing_overlap = batches.expect_overlap().err().filter(|_| needs_overlap);
+
     let Run { rounds, acknowledged, flaw, .. } = run.clone();
     if let Some(file) = &options.summary {
-        summary::add(file, run)?;
+        summary::add(file, Run { flaw: run.flaw.or_else(|| missing_overlap.clone()), ..run })?;
     }
 
     match (flaw, &options.plant) {
@@ -164,9 +187,11 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         (Some(flaw), Some(bug)) if rounds == 0 => bail!("{name}: {bug} was not tested: {flaw}"),
         (Some(flaw), Some(bug)) => anstream::println!("{name}: found {bug}: {flaw}"),
         (None, Some(bug)) => bail!("{name}: {bug} was not found in {rounds} rounds"),
+        (None, None) if missing_overlap.is_some() => {}
         (None, None) => anstream::println!("{name}: passed {rounds} rounds with {acknowledged} acknowledged writes"),
     }
-    group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")
+    group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")?;
+    missing_overlap.map_or(Ok(()), |why| Err(anyhow!("{name}: every round passed, but {why}")))
 }
 
 /// Prints each member's status and the end of the logs, and returns the error for a failed check.
@@ -190,8 +215,8 @@ pub(crate) fn failure(group: &Group, flaw: &str) -> anyhow::Error {
 /// Applies the network delay and bandwidth limit, creates the cluster and loads the initial data.
 fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String> {
     let unmeasured = |error| format!("cannot measure the link: {error}");
-    if let Some(rtt_ms) = options.rtt_ms {
-        group.lab.delay_links(rtt_ms);
+    if options.rtt_ms > 0 {
+        group.lab.delay_links(options.rtt_ms);
         run.rtt_ms = group.lab.measure_rtt().map_err(unmeasured)?.as_millis() as u64;
     }
     group.system.begin(&group.lab, &group.setup)?;
@@ -226,10 +251,11 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
     let context = RoundContext::new(group.system, group.setup.partitions, addresses, random.random::<u32>().into());
     // Send requests that lock every partition only if they finish quickly. Otherwise they would block all other clients
     // for most of the round.
-    let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
+    let is_quick = options.has_few_partitions() && options.rtt_ms <= NEAR_RTT_MS && options.store_mb < LARGE_STORE_MB;
+    // While a partition is slow or unreachable, such requests would also keep the other partitions locked.
+    let holds_all = is_quick && !matches!(fault, Fault::NoQuorum | Fault::SlowFollower);
     let context = Arc::new(context);
-    let workloads =
-        OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum };
+    let workloads = OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, has_batching: is_kvd, holds_all };
 
     let (outcome, checked) = during(group, &context, workloads, || {
         let mut injection = Injection { group, context: &context, random, target };

@@ -15,7 +15,9 @@ use crate::clients::{RoundContext, jobs, scripts, tags};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
+use crate::overlap::Batches;
 use crate::round::{OptionalWorkloads, during};
+use crate::settle::SETTLE;
 use crate::systems::{Setup, System};
 use crate::time::{pass, until};
 use crate::{preload, summary, trial};
@@ -38,6 +40,9 @@ pub(crate) struct Options {
     /// Split the store into this many partitions
     #[arg(long, value_parser = crate::partitions)]
     partitions: Option<Partitions>,
+    /// The round-trip time between members. Unless it is 0, batches must overlap after the upgrade
+    #[arg(long, default_value_t = 0)]
+    rtt_ms: u32,
     /// A text that must be logged once all members run the last version, and not before
     #[arg(long)]
     logs: Option<String>,
@@ -69,6 +74,10 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 }
 
 fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
+    let has_delay = options.rtt_ms > 0;
+    if has_delay {
+        group.lab.delay_links(options.rtt_ms);
+    }
     System::Kvd.begin(&group.lab, &group.setup)?;
     group.settle()?;
     preload::write(group)?;
@@ -76,13 +85,14 @@ fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
     for (step, version) in options.versions.iter().enumerate().skip(1) {
         let is_last = step + 1 == options.versions.len();
         let last_logs = if is_last { options.logs.as_deref() } else { None };
-        upgrade(group, version, step as u64, last_logs).map_err(|flaw| format!("{}: {flaw}", version.display()))?;
+        upgrade(group, version, step as u64, last_logs, has_delay)
+            .map_err(|flaw| format!("{}: {flaw}", version.display()))?;
     }
     Ok(())
 }
 
 /// Restarts one member at a time with `version`, the leader last.
-fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> Result<(), String> {
+fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>, has_delay: bool) -> Result<(), String> {
     let has_scripts = scripts::are_supported(group.name(0))?;
     let has_jobs = jobs::are_accepted(group.name(0), "")?;
     version.clone_into(&mut group.setup.bin_dir);
@@ -91,7 +101,8 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
 
     let mut context = RoundContext::new(System::Kvd, group.setup.partitions, group.addresses(), step);
     context.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
-    let workloads = OptionalWorkloads { has_scripts, has_jobs, holds_all: true };
+    // Versions up to 0.5.0 can fail the checks of `batching`, because their followers show parts of a split batch early.
+    let workloads = OptionalWorkloads { has_scripts, has_jobs, has_batching: false, holds_all: true };
     let (outcome, checked) = during(group, &Arc::new(context), workloads, || {
         for at in group.except(&[leader]).into_iter().chain([leader]) {
             if let Some(text) = logs.filter(|text| group.logs(text)) {
@@ -110,7 +121,7 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
             )?;
             pass(MIXED);
         }
-        Ok(())
+        if has_delay { until(SETTLE, || expect_overlap(group)) } else { Ok(()) }
     });
     anstream::println!("{}: {outcome}", version.display());
     checked?;
@@ -122,6 +133,18 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
         until(group.recovery_limit(), || expect_collections(group, true))?;
     }
     group.prove_redundancy(leader, &mut SmallRng::seed_from_u64(step))
+}
+
+/// Checks that batches have overlapped since the members restarted, unless their version does not count such batches.
+fn expect_overlap(group: &Group) -> Result<(), String> {
+    let mut total = Batches::default();
+    for member in group.addresses() {
+        match Batches::of_member(member).map_err(|error| format!("{member} does not report its metrics: {error}"))? {
+            Some(batches) => total += batches,
+            None => return Ok(()),
+        }
+    }
+    total.expect_overlap()
 }
 
 /// Checks that every member accepts collections in every partition, or that none does.

@@ -12,19 +12,27 @@
 //! | `scripts` | a counter and a lock in Lua | mutual exclusion, and no lost or repeated increments |
 //! | `functions` | FUNCTION LOAD REPLACE and FCALL | a call never runs a library that has been replaced |
 //! | `jobs` | a job queue with LPUSH, LMOVE and BLMOVE | no acknowledged push or move is lost or repeated |
+//! | `hot_key` | INCR and GET of one key by many clients | linearizability |
+//! | `renewals` | short TTLs that are renewed just before they end | keys do not expire early and do not reappear |
+//! | `large_values` | sets and gets of up to 3 MB | linearizability, and intact values |
 //! | `across` | cross-partition requests | atomicity and strict serializability |
 //!
 //! `writes` spreads its keys over all partitions, and `across` and `functions` over the active ones. Every other client
 //! stays in one active partition, which has its own history. A store without partitions counts as partition 0.
+//! `batching` runs `hot_key`, `renewals` and `large_values`, in the first active partition only.
 
 pub(crate) mod across;
+pub(crate) mod batching;
 pub(crate) mod conditions;
 mod counts;
 pub(crate) mod expiry;
 pub(crate) mod functions;
+mod hot_key;
 pub(crate) mod jobs;
+mod large_values;
 pub(crate) mod locks;
 pub(crate) mod registers;
+mod renewals;
 pub(crate) mod scripts;
 pub(crate) mod transactions;
 pub(crate) mod watches;
@@ -35,6 +43,7 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use kvd_client::Client;
@@ -186,6 +195,13 @@ impl RoundContext {
     pub(crate) fn pause(&self) {
         pass(PAUSE * self.active.len() as u32);
     }
+}
+
+pub(crate) type Threads<'scope, T> = Vec<ScopedJoinHandle<'scope, T>>;
+
+/// Waits for the clients, and returns their results.
+pub(crate) fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
+    clients.into_iter().map(|client| client.join().expect("it does not panic")).collect()
 }
 
 /// Combines a client ID and a sequence number into a unique value.

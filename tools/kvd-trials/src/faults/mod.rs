@@ -47,6 +47,7 @@ pub(crate) enum Fault {
     Loss,
     SlowLink,
     SlowDisk,
+    SlowFollower,
     FullDisk,
     FullDiskLeader,
     SyncFails,
@@ -84,12 +85,17 @@ impl Fault {
     }
 
     /// Returns the faults to inject, in order. These are the `wanted` faults if any are given, otherwise the faults
-    /// that expose the injected bug, otherwise all faults in random order. Fails if a wanted fault does not apply to
-    /// this cluster.
-    pub(crate) fn schedule(group: &Group, wanted: &[Fault], random: &mut SmallRng) -> Result<Vec<Fault>, String> {
+    /// that expose the injected bug, otherwise all faults: the `opening` ones, and then the others in random order.
+    /// Fails if a named fault does not apply to this cluster.
+    pub(crate) fn schedule(
+        group: &Group,
+        wanted: &[Fault],
+        opening: &[Fault],
+        random: &mut SmallRng,
+    ) -> Result<Vec<Fault>, String> {
         let mut applicable: Vec<_> =
             Fault::value_variants().iter().copied().filter(|fault| fault.applies_to(group)).collect();
-        if let Some(fault) = wanted.iter().find(|fault| !applicable.contains(fault)) {
+        if let Some(fault) = wanted.iter().chain(opening).find(|fault| !applicable.contains(fault)) {
             return Err(format!("{fault:?} does not apply to this cluster; choose from {applicable:?}"));
         }
 
@@ -109,7 +115,8 @@ impl Fault {
                 };
                 applicable.shuffle(random);
                 applicable.sort_by_key(|fault| !first.contains(fault));
-                applicable
+                applicable.retain(|fault| !opening.contains(fault));
+                [opening, &applicable].concat()
             }
         })
     }
@@ -151,6 +158,7 @@ impl Injection<'_> {
             Fault::Loss => self.lose_packets(),
             Fault::SlowLink => self.briefly(|at, is_on| group.lab.set_slow(at, is_on)),
             Fault::SlowDisk => self.briefly(|at, is_on| group.lab.switch(at, Switch::SlowSync, is_on)),
+            Fault::SlowFollower => self.on_follower()?.slow_down_follower(),
             Fault::FullDisk => self.on_follower()?.fill_disk(),
             Fault::FullDiskLeader => self.on_leader()?.fill_disk(),
             Fault::SyncFails => self.on_follower()?.fail_syncs(),

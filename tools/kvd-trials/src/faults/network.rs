@@ -4,6 +4,7 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::Injection;
+use crate::lab::Switch;
 use crate::systems::System;
 
 impl Injection<'_> {
@@ -73,6 +74,32 @@ impl Injection<'_> {
 
         self.group.lab.heal();
         self.group.start(&[dead])
+    }
+
+    /// Slows a follower's link and disk, so that appends queue up for it. Then separates the leader from enough other followers
+    /// that every commit must wait for the slow one.
+    pub(super) fn slow_down_follower(&mut self) -> Result<(), String> {
+        let lab = &self.group.lab;
+        let slow = self.target;
+        let (leader, mut followers) = self.group.roles(self.partition())?;
+        let separated = followers.len() / 2;
+        followers.retain(|at| *at != slow);
+
+        lab.set_slow(slow, true);
+        lab.switch(slow, Switch::SlowSync, true);
+        self.wait(1_500, 2_500);
+
+        for &fast in &followers[..separated] {
+            lab.cut(leader, fast, 100);
+            lab.cut(fast, leader, 100);
+        }
+        self.wait(1_000, 2_000);
+        let written = self.group.expect_writes(&self.group.except(&[]));
+
+        lab.heal();
+        lab.switch(slow, Switch::SlowSync, false);
+        lab.set_slow(slow, false);
+        written
     }
 
     pub(super) fn lose_packets(&mut self) -> Result<(), String> {
