@@ -1,5 +1,7 @@
 //! Tests which requests wait for other members. A request that is answered while those members are paused needs no round trip.
 
+use std::fs;
+
 use kvd_testkit::{Nodes, Server};
 use rustix::process::Signal;
 
@@ -69,6 +71,31 @@ fn an_isolated_leader_sends_only_the_replies_that_concern_the_connection() {
     for (connection, (_, _, commands)) in connections.iter_mut().zip(unanswered) {
         assert_eq!(connection.try_read(), None, "{commands}");
     }
+}
+
+#[test]
+fn only_a_commit_that_is_newer_than_a_request_replaces_its_confirmation() {
+    let nodes = start_cluster(SETTINGS);
+    let leader = &nodes[0];
+    let count = |operation: &str| {
+        samples(&ask(leader.address(), "GET /metrics", b""))[&format!(r#"kvd_operations_total{{op="{operation}"}}"#)]
+    };
+
+    // Entries still commit on the open connections, but the leader cannot open one for its first confirmation.
+    fs::write(leader.data_dir().join("cluster.secret"), "another secret ".repeat(4)).unwrap();
+    eventually(|| leader.log().contains("the cluster secrets have changed"));
+
+    // The followers could have stored the SET, and then have elected another leader before the DEL arrives.
+    let [writing, deleting] = &mut [(); 2].map(|()| open(leader));
+    signal_others(&nodes, 0, Signal::STOP);
+    writing.send(b"SET earlier 1\r\n");
+    eventually(|| count("set") > 0.0);
+    deleting.send(b"DEL missing\r\n");
+    eventually(|| count("delete") > 0.0);
+    signal_others(&nodes, 0, Signal::CONT);
+
+    assert_eq!(writing.read().to_string(), "OK");
+    assert_eq!(deleting.try_read(), None);
 }
 
 #[test]
