@@ -71,6 +71,8 @@ struct Proposer {
     /// When the leader last checked its quorum.
     checked: Instant,
     batches: Rounds<BoxFuture<'static, bool>>,
+    /// The applier's generation in which `batches` has measured the round trip.
+    generation: u64,
     /// The time limit of each batch in flight, oldest first.
     timeouts: VecDeque<Duration>,
     /// The last entry of the newest batch in flight.
@@ -104,6 +106,7 @@ pub(crate) fn spawn(
         settings,
         checked: Instant::now(),
         batches: Rounds::default(),
+        generation: 0,
         timeouts: VecDeque::new(),
         newest: None,
         wakeups: Wakeups { timer: Box::pin(next_tick(POLL_INTERVAL)), roles: Some(raft.server_metrics()) },
@@ -183,6 +186,12 @@ impl Proposer {
     /// Proposes a batch, and further ones that overlap it, until none is in flight. Returns whether all of them committed and took
     /// effect.
     async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
+        // The distance to a quorum depends on the members.
+        let generation = self.applier.generation();
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.batches = Rounds::default();
+        }
+
         let load = Arc::clone(&self.load);
         let _in_flight = load.begin();
 

@@ -2,12 +2,12 @@
 //! batch of commits or a confirmation of reads. If only one round were in flight, a caller would wait for the end of the current
 //! round, and then for its own.
 //!
-//! Each round costs CPU time, so rounds overlap only as far as that shortens the wait:
+//! Each round costs CPU time, so rounds overlap only as far as that shortens the wait. The time that a round takes beyond the round
+//! trip is spent on processors and disks, where more rounds only lengthen the queues.
 //!
-//! - Between members that are close together, rounds do not overlap.
-//! - Otherwise they are spread over the round trip. Without such spacing, a burst of callers would fill all slots at once.
-//! - The time that a round takes beyond the round trip is spent on processors and disks, where more rounds only lengthen the
-//!   queues. The spacing grows with that time.
+//! - Rounds do not overlap if the members are close together, or if most of a round is such processing.
+//! - Otherwise they are spread over the round trip, because a burst of callers would fill all slots at once. The spacing grows with
+//!   the processing.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -27,7 +27,7 @@ const ROUNDS_PER_ROUND_TRIP: u32 = 6;
 /// The shortest spacing of overlapping rounds. Below this round trip time, rounds do not overlap.
 const SPACING_MIN: Duration = Duration::from_micros(400);
 
-/// The round trip time is the shortest sample of the current and the previous period of this length.
+/// How often the round trip time can be raised.
 const SAMPLING_PERIOD: Duration = Duration::from_secs(1);
 
 /// The rounds in flight. Each is a future that returns whether it has succeeded, and that runs only during [`Rounds::next`].
@@ -37,8 +37,10 @@ pub struct Rounds<F: Future> {
     starts: VecDeque<Instant>,
     /// The smoothed duration of a round.
     latency: Duration,
-    /// The shortest round trips of the previous and the current period.
-    round_trips: [Option<Duration>; 2],
+    /// The shortest sample since the members last moved apart.
+    round_trip: Duration,
+    /// The shortest sample of the current period.
+    recent_round_trip: Duration,
     period_start: Instant,
     timer: Pin<Box<Sleep>>,
 }
@@ -56,7 +58,8 @@ impl<F: Future<Output = bool>> Default for Rounds<F> {
             in_flight: FuturesOrdered::new(),
             starts: VecDeque::new(),
             latency: Duration::ZERO,
-            round_trips: [None; 2],
+            round_trip: Duration::MAX,
+            recent_round_trip: Duration::MAX,
             period_start: now,
             timer: Box::pin(sleep_until(now)),
         }
@@ -86,10 +89,12 @@ impl<F: Future<Output = bool>> Rounds<F> {
 
     fn next_start(&self) -> Option<Instant> {
         let newest_start = *self.starts.back().filter(|_| self.count() < ROUNDS_MAX)?;
-        let round_trip = self.round_trips.into_iter().flatten().min().filter(|shortest| *shortest >= SPACING_MIN)?;
+        let processing = self.latency.saturating_sub(self.round_trip);
+        if self.round_trip < SPACING_MIN || self.round_trip == Duration::MAX || processing / 2 > self.round_trip {
+            return None;
+        }
 
-        let processing = self.latency.saturating_sub(round_trip);
-        let spacing = SPACING_MIN.max(round_trip / ROUNDS_PER_ROUND_TRIP).max(processing / 2);
+        let spacing = SPACING_MIN.max(self.round_trip / ROUNDS_PER_ROUND_TRIP).max(processing / 2);
         Some(newest_start + spacing)
     }
 
@@ -136,16 +141,19 @@ impl<F: Future<Output = bool>> Rounds<F> {
 
     /// Records an upper bound of the round trip time. Rounds that also wait for disks need such samples from other requests.
     pub(crate) fn note_round_trip(&mut self, sample: Duration) {
-        let now = Instant::now();
-        let period = now - self.period_start;
-        if period >= SAMPLING_PERIOD {
-            let previous = self.round_trips[1].filter(|_| period < 2 * SAMPLING_PERIOD);
-            self.round_trips = [previous, None];
-            self.period_start = now;
+        self.round_trip = self.round_trip.min(sample);
+        self.recent_round_trip = self.recent_round_trip.min(sample);
+        if self.period_start.elapsed() < SAMPLING_PERIOD {
+            return;
         }
 
-        let current = &mut self.round_trips[1];
-        *current = Some(current.map_or(sample, |shortest| shortest.min(sample)));
+        // Queues also lengthen the samples, but unevenly. If the typical round is hardly longer than the shortest, the members
+        // have moved apart.
+        let recent = std::mem::replace(&mut self.recent_round_trip, Duration::MAX);
+        if recent >= self.latency * 2 / 3 {
+            self.round_trip = recent;
+        }
+        self.period_start = Instant::now();
     }
 }
 
@@ -185,12 +193,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rounds_overlap_only_as_far_as_the_network_causes_their_latency() {
         let ms = Duration::from_millis;
-        for (round_trip, duration, expected) in
-            [(SPACING_MIN / 2, ms(60), 1), (ms(60), ms(60), 6), (ms(60), ms(80), ROUNDS_MAX), (ms(2), ms(122), 3)]
-        {
+        for (round_trip, duration, expected) in [
+            (SPACING_MIN / 2, ms(60), 1),
+            (ms(60), ms(60), 6),
+            (ms(60), ms(80), ROUNDS_MAX),
+            (ms(30), ms(70), 4),
+            (ms(30), ms(100), 1),
+        ] {
             let most = most_in_flight(&mut Rounds::default(), round_trip, duration).await;
             assert_eq!(most, expected, "rounds of {duration:?} with a round trip of {round_trip:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queues_are_not_mistaken_for_distance() {
+        let latency = SAMPLING_PERIOD / 2;
+        let mut rounds = Rounds::default();
+        rounds.note_round_trip(Duration::ZERO);
+        assert_eq!(most_in_flight(&mut rounds, latency / 2, latency).await, 1);
     }
 
     #[tokio::test(start_paused = true)]
