@@ -13,7 +13,7 @@ use openraft::errors::Unreachable;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::watch;
 use tokio::task::unconstrained;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use crate::net::network::{AppendResponse, Client};
 use crate::net::peers::APPENDS_MAX;
@@ -23,9 +23,10 @@ use crate::raft::applier::{BYTES_IN_FLIGHT_MAX, VisibleState};
 use crate::runtime::ticks::{next_tick, next_tick_at};
 
 /// The longest wait of an announcement for the next entries.
-const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(4);
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(3);
 
-/// The same on a node whose partitions keep it busy. Each of them has entries less often than the node.
+/// The same on a node whose partitions keep it busy. Each of them has entries less often than the node. Their
+/// announcements are due at the same instants, so that they share a packet.
 const BUSY_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(50);
 
 type Request = AppendEntriesRequest<Types>;
@@ -155,7 +156,8 @@ impl Pipeline<'_> {
         }
 
         let is_busy = self.client.network.load.as_ref().is_some_and(|load| load.is_high());
-        let deadline = next_tick_at(if is_busy { BUSY_ANNOUNCEMENT_DELAY } else { ANNOUNCEMENT_DELAY });
+        let deadline =
+            if is_busy { next_tick_at(BUSY_ANNOUNCEMENT_DELAY) } else { Instant::now() + ANNOUNCEMENT_DELAY };
         if deadline != announcer.timer.deadline() {
             announcer.timer.as_mut().reset(deadline);
         }
