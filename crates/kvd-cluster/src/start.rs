@@ -126,9 +126,10 @@ impl Cluster {
         });
         let reads = Reads::start(&read_context, 0);
 
-        let proposer = proposer::spawn(&applier, &engine, &raft, &heartbeats, load.unwrap_or_default(), settings);
         let leader_contact = Arc::new(LeaderContact::new(election_timeout));
-        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&leader_contact));
+        let (leader, roles) = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&leader_contact));
+        let proposer =
+            proposer::spawn(&applier, &engine, &raft, &heartbeats, roles, load.unwrap_or_default(), settings);
         let levels = Arc::clone(&peers.levels);
         let level_max = hosted.map(|hosted| hosted.level_max);
         tokio::spawn(levels::agree(

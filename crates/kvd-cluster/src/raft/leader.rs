@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::{Notify, watch};
 
 use crate::protocol::control::Peer;
+use crate::protocol::types::{LogId, Types, Vote};
 use crate::raft::applier::Leadership;
 use crate::raft::machine::Raft;
 use crate::runtime::ticks::next_tick;
@@ -59,35 +62,61 @@ impl LeaderContact {
     }
 }
 
-/// Spawns a task that publishes the current leader. The task exits when the last receiver is dropped.
+/// A member's role in Raft, and what else determines the current leader. openraft's metrics also change with every append.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Role {
+    vote: Vote,
+    state: ServerState,
+    leader: Option<u64>,
+    membership: Option<LogId>,
+}
+
+impl Role {
+    fn of(metrics: &RaftServerMetrics<Types>) -> Role {
+        let membership = *metrics.membership_config.log_id();
+        Role { vote: metrics.vote, state: metrics.state, leader: metrics.current_leader, membership }
+    }
+}
+
+/// Spawns a task that publishes the current leader and this member's role. The task exits when Raft stops, or when the last receiver
+/// of the leader is dropped.
 pub(crate) fn follow(
     raft: &Raft,
     mut leaderships: watch::Receiver<Option<Leadership>>,
     contact: Arc<LeaderContact>,
-) -> watch::Receiver<Leader> {
+) -> (watch::Receiver<Leader>, watch::Receiver<Role>) {
     let (sender, receiver) = watch::channel(Leader::Unknown);
     let mut metrics = raft.server_metrics();
+    let (role_sender, role_receiver) = watch::channel(Role::of(&metrics.borrow_watched()));
     tokio::spawn(async move {
         loop {
-            let leader = {
+            let (leader, role) = {
                 let metrics = metrics.borrow_watched();
                 let remote = metrics.current_leader.filter(|leader| *leader != metrics.id && !contact.is_stale());
                 let peer = remote.and_then(|leader| metrics.membership_config.membership().get_node(&leader).cloned());
-                match (leaderships.borrow_and_update().is_some(), peer) {
+                let leader = match (leaderships.borrow_and_update().is_some(), peer) {
                     (true, _) => Leader::Local,
                     (false, Some(peer)) => Leader::Remote(peer),
                     (false, None) => Leader::Unknown,
-                }
+                };
+                (leader, Role::of(&metrics))
             };
 
+            role_sender.send_if_modified(|current| std::mem::replace(current, role.clone()) != role);
             sender.send_if_modified(|current| {
                 let is_new = *current != leader;
                 *current = leader;
                 is_new
             });
 
+            let role_changed = async {
+                while Role::of(&metrics.borrow_watched()) == role {
+                    metrics.changed().await.ok()?;
+                }
+                Some(())
+            };
             let is_running = tokio::select! {
-                changed = metrics.changed() => changed.is_ok(),
+                changed = role_changed => changed.is_some(),
                 changed = leaderships.changed() => changed.is_ok(),
                 () = sender.closed() => false,
                 () = contact.is_back.notified() => true,
@@ -100,7 +129,7 @@ pub(crate) fn follow(
             }
         }
     });
-    receiver
+    (receiver, role_receiver)
 }
 
 #[cfg(test)]

@@ -18,9 +18,8 @@ use kvd_engine::Engine;
 use kvd_failpoints::failpoint;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{WriteOption, WriteResult};
-use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 use tracing::{debug, warn};
@@ -29,6 +28,7 @@ use crate::protocol::types::{LogId, Outcome, Proposal, Types};
 use crate::raft::applier::LogApplier;
 use crate::raft::config::Settings;
 use crate::raft::heartbeats::Heartbeats;
+use crate::raft::leader::Role;
 use crate::raft::machine::Raft;
 use crate::runtime::load::Load;
 use crate::runtime::offload::offload;
@@ -85,7 +85,7 @@ struct Wakeups {
     /// One timer serves all batches, because setting an earlier timer can cost a system call.
     timer: Pin<Box<Sleep>>,
     /// Reports elections. `None` once Raft has stopped.
-    roles: Option<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+    roles: Option<watch::Receiver<Role>>,
 }
 
 /// Spawns the task, which runs until it is aborted.
@@ -94,6 +94,7 @@ pub(crate) fn spawn(
     engine: &Engine,
     raft: &Raft,
     heartbeats: &Arc<Heartbeats>,
+    roles: watch::Receiver<Role>,
     load: Arc<Load>,
     settings: Settings,
 ) -> JoinHandle<()> {
@@ -109,7 +110,7 @@ pub(crate) fn spawn(
         generation: 0,
         timeouts: VecDeque::new(),
         newest: None,
-        wakeups: Wakeups { timer: Box::pin(next_tick(POLL_INTERVAL)), roles: Some(raft.server_metrics()) },
+        wakeups: Wakeups { timer: Box::pin(next_tick(POLL_INTERVAL)), roles: Some(roles) },
     };
     tokio::spawn(proposer.run())
 }
