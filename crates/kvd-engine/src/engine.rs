@@ -1,6 +1,8 @@
 //! The [`Engine`] API other than command execution: zero-copy reads, transactions, time, maintenance, statistics and
 //! shutdown.
 
+use std::cell::Cell;
+
 use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 
 use crate::command::read;
@@ -173,7 +175,14 @@ impl Engine {
     }
 
     fn seal_with(&self, earlier: EarlierGroups) -> (Revision, Vec<Batch>) {
-        let (sealed, batches) = self.0.sequencer.seal(earlier, &mut Queue::default(), None);
+        thread_local! {
+            /// A seal swaps in an empty block, which is too large for the allocator's caches.
+            static SPARE: Cell<Queue> = Cell::default();
+        }
+
+        let mut spare = SPARE.take();
+        let (sealed, batches) = self.0.sequencer.seal(earlier, &mut spare, None);
+        SPARE.set(spare);
         self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
     }
