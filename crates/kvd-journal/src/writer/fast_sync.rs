@@ -15,8 +15,10 @@ const WRITEBACK_BYTES: u64 = 4 << 20;
 impl Writer {
     /// Prepares for the next fsyncs, after a record of `bytes` has been written.
     pub(super) fn prepare_sync(&mut self, bytes: u64) -> Result<(), Error> {
+        // A Raft log syncs each append itself, unless a shared journal does that.
+        let is_synced_at_once = self.options.policy == Policy::Always || self.is_replicated() && !self.is_sharing();
         match self.options.policy {
-            Policy::Always if bytes <= INITIALIZED_RECORD_BYTES_MAX => self.initialize_ahead()?,
+            _ if is_synced_at_once && bytes <= INITIALIZED_RECORD_BYTES_MAX => self.initialize_ahead()?,
             Policy::Always => {}
             Policy::Interval(_) | Policy::Off => self.write_back(),
         }
