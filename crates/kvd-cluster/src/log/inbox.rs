@@ -55,6 +55,12 @@ impl State {
     fn has_work(&self) -> bool {
         self.commands.iter().any(|command| !matches!(command, Command::StageHardState(_)))
     }
+
+    /// Returns whether the writer must wait, and if so, asks the next command to wake it.
+    fn must_wait(&mut self) -> bool {
+        self.is_awaited = !self.has_work();
+        self.is_awaited
+    }
 }
 
 impl Inbox {
@@ -96,12 +102,13 @@ impl Inbox {
 
     /// Waits up to `timeout` for a command, and returns whether there is one.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
-        let must_wait = |state: &mut State| {
-            state.is_awaited = !state.has_work();
-            state.is_awaited
-        };
-        let waited = self.changed.wait_timeout_while(self.state(), timeout, must_wait);
+        let waited = self.changed.wait_timeout_while(self.state(), timeout, State::must_wait);
         !std::mem::take(&mut waited.unwrap_or_else(PoisonError::into_inner).0.is_awaited)
+    }
+
+    /// Waits for a command. A timeout would cost a kernel timer for every append.
+    pub(super) fn wait_indefinitely(&self) {
+        drop(self.changed.wait_while(self.state(), State::must_wait).unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Calls `resume` as soon as there is a command.

@@ -26,7 +26,11 @@ pub(super) fn run_alone(mut writer: LogWriter) -> io::Result<()> {
     let run = move || {
         let _span = writer.span.clone().entered();
         while writer.run_commands() {
-            writer.inbox().wait(if writer.is_stalled() { RETRY } else { Duration::from_secs(3_600) });
+            if writer.is_stalled() {
+                writer.inbox().wait(RETRY);
+            } else {
+                writer.inbox().wait_indefinitely();
+            }
         }
         writer.close();
     };

@@ -196,6 +196,11 @@ impl Member {
     /// forwarded without a term waits for this member to become the leader, unless this member has just transferred the
     /// leadership.
     pub async fn remote_leader(&self, is_forwarded: bool) -> Result<Option<Peer>, StoreError> {
+        // Every read on a follower passes here.
+        if !is_forwarded && let Leader::Remote(peer) = &*self.leader.borrow() {
+            return Ok(Some(peer.clone()));
+        }
+
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {
             Leader::Unknown => false,
