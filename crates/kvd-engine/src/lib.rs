@@ -129,9 +129,9 @@
 //!
 //! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader,
 //! [`Engine::seal_overlapping`] returns the new commits as a group, and [`Engine::publish_committed`] makes them visible once a
-//! quorum has them on disk. Up to [`GROUPS_MAX`] groups are in flight, and they become visible in order (see `groups`). If a group
-//! can no longer commit, [`Engine::discard_uncommitted`] discards it and all later commits, and their revisions are reused. The
-//! store is then a follower and receives commits through [`Engine::apply`].
+//! quorum has them on disk. Up to [`GROUPS_MAX`] groups are in flight, and they become visible in order (see `groups`). If a
+//! group can no longer commit, [`Engine::discard_uncommitted`] discards it and all later commits, and their revisions are reused.
+//! The store is then a follower and receives commits through [`Engine::apply`].
 //!
 //! # Watches
 //!

@@ -74,7 +74,7 @@ enum Command {
     Pools(pools::Options),
     /// Measure the latency of operations in round trips between distant members
     RoundTrips(round_trips::Options),
-    /// Measure the CPU time of requests on loopback, beside Valkey with two replicas
+    /// Measure the CPU time of requests on loopback, compared with Valkey with two replicas
     Cpu(cpu::Options),
     /// Measure how a partitioned store scales with the number of nodes
     Partitions(scaling::Options),

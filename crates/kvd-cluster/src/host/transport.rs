@@ -154,6 +154,9 @@ impl Drop for Caller<'_> {
     }
 }
 
+/// Bounds the requests of one kind that a group has in flight to one address.
+type Slots = Arc<Semaphore>;
+
 /// The transport of one replica.
 pub(super) struct ReplicaTransport {
     pool: Arc<NodePool>,
@@ -162,8 +165,7 @@ pub(super) struct ReplicaTransport {
     level: watch::Receiver<u32>,
     /// The replica's own connections, which it uses until all nodes can share theirs.
     private_pool: Mutex<Option<PeerPool>>,
-    /// The slots for requests in flight, by address and kind.
-    slots: Mutex<Vec<(Arc<str>, Kind, Arc<Semaphore>)>>,
+    slots: Mutex<Vec<(Arc<str>, Kind, Slots)>>,
 }
 
 impl ReplicaTransport {
@@ -172,7 +174,7 @@ impl ReplicaTransport {
         ReplicaTransport { pool: Arc::clone(pool), partition, level, private_pool, slots: Mutex::default() }
     }
 
-    fn slots(&self, address: &str, kind: Kind) -> (Arc<str>, Arc<Semaphore>) {
+    fn slots(&self, address: &str, kind: Kind) -> (Arc<str>, Slots) {
         let mut slots = locked(&self.slots);
         let found = slots.iter().position(|(to, of, _)| *of == kind && **to == *address).unwrap_or_else(|| {
             slots.push((address.into(), kind, Semaphore::new(kind.in_flight_max()).into()));

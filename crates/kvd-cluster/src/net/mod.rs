@@ -2,17 +2,15 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `appends` | Pipelines the appends to one follower, and announces commits |
 //! | `frame` | Message framing |
 //! | `link` | TLS connections, authenticated by the cluster secret |
-//! | `network` | openraft's network traits |
+//! | `network` | openraft's network traits, and the pipeline of appends to a follower |
 //! | `peer_pool` | One connection for each member and kind of request |
 //! | `peer_server` | The other end of those connections |
 //! | `peers` | Sends requests, and records what the responses reveal |
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
 //! | `transfer` | Snapshot transfers |
 
-mod appends;
 pub(crate) mod frame;
 pub(crate) mod link;
 pub(crate) mod network;

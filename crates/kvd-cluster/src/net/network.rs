@@ -1,6 +1,8 @@
 //! openraft's network. It ignores the timeouts that openraft suggests: they are as short as a heartbeat interval, and a late
 //! response is still useful.
 
+mod appends;
+
 use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
@@ -19,7 +21,6 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 
 use crate::log::Log;
-use crate::net::appends;
 use crate::net::peers::{Kind, Peers};
 use crate::protocol::control::{LogPosition, Peer, WireVote};
 use crate::protocol::types::{Types, Vote, payload_bytes};
@@ -36,7 +37,7 @@ const LINK_BYTES_PER_MS: usize = 1 << 10;
 /// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-pub(super) type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
+type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
 
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -53,8 +54,8 @@ pub(crate) struct Network {
 
 /// openraft's client for one member.
 pub(crate) struct Client {
-    pub(super) network: Network,
-    pub(super) to: u64,
+    network: Network,
+    to: u64,
     peer: Peer,
     kind: Kind,
 }
@@ -64,7 +65,7 @@ impl Network {
         Client { network: self.clone(), to, peer: peer.clone(), kind }
     }
 
-    pub(super) fn pause(&self) -> Duration {
+    fn pause(&self) -> Duration {
         self.election_timeout / 10
     }
 }
@@ -105,7 +106,7 @@ impl Client {
     /// slow follower stays behind. After the error, it sends a snapshot.
     ///
     /// `visible` is the last entry that is visible on this member. `bytes_ahead` is the size of the earlier appends in flight.
-    pub(super) async fn append_unless_purged(
+    async fn append_unless_purged(
         &self,
         rpc: AppendEntriesRequest<Types>,
         visible: LogPosition,

@@ -299,8 +299,8 @@ impl LogApplier {
         Ok(outcome)
     }
 
-    /// Publishes the last applied entry, unless it is in the middle of a batch that the leader has split. The leader's readers see
-    /// such a batch only with its last entry, and followers must not see a part of it earlier.
+    /// Publishes the last applied entry, unless it is in the middle of a batch that the leader has split. The leader's readers
+    /// see such a batch only with its last entry, and followers must not see a part of it earlier.
     fn publish_visible(&self, state: &State) {
         if self.engine.revision().0 >= state.revision {
             let at = LogPosition { term: state.metadata.term, index: state.index };

@@ -78,8 +78,8 @@ impl Role {
     }
 }
 
-/// Spawns a task that publishes the current leader and this member's role. The task exits when Raft stops, or when the last receiver
-/// of the leader is dropped.
+/// Spawns a task that publishes the current leader and this member's role. The task exits when Raft stops, or when the last
+/// receiver of the leader is dropped.
 pub(crate) fn follow(
     raft: &Raft,
     mut leaderships: watch::Receiver<Option<Leadership>>,

@@ -1,7 +1,7 @@
 //! The task that proposes the leader's commits to Raft in batches. `applier` builds the batches and tracks leadership.
 //!
-//! Between distant members, several batches are in flight (see `rounds`). Each continues the revisions of the previous one, so the
-//! log must never have a batch without its predecessor:
+//! Between distant members, several batches are in flight (see `rounds`). Each continues the revisions of the previous one, so
+//! the log must never have a batch without its predecessor:
 //!
 //! - A batch is proposed only after Raft has appended the previous one, and only in the term of the leadership.
 //! - If a batch fails or misses its deadline, the leader steps down, which discards all later batches too.
@@ -184,8 +184,8 @@ impl Proposer {
         if self.engine.unsealed_commits() >= MANY_COMMITS { offload(collect) } else { collect() }
     }
 
-    /// Proposes a batch, and further ones that overlap it, until none is in flight. Returns whether all of them committed and took
-    /// effect.
+    /// Proposes a batch, and further ones that overlap it, until none is in flight. Returns whether all of them committed and
+    /// took effect.
     async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
         // The distance to a quorum depends on the members.
         let generation = self.applier.generation();
@@ -290,7 +290,8 @@ impl Proposer {
         self.applier.time.waited() <= timeout
     }
 
-    /// Returns whether the oldest batch can still commit in time. No later batch is due earlier, because none follows a large one.
+    /// Returns whether the oldest batch can still commit in time. No later batch is due earlier, because none follows a large
+    /// one.
     fn check_progress(&self) -> bool {
         let timeout = self.timeouts[0];
         if self.batches.oldest_start().is_some_and(|start| start.elapsed() > timeout) {

@@ -10,7 +10,7 @@
 //!
 //! In a cluster of three, the leader and the requesting follower form a quorum, so one round trip is enough.
 //!
-//! This is correct only because no follower learns of a commit before it is visible on the leader (see `appends`).
+//! This is correct only because no follower learns of a commit before it is visible on the leader (see `network::appends`).
 //! Otherwise a read on the leader could return older data than an earlier read on a follower.
 //!
 //! | Module | Contents |

@@ -1,13 +1,13 @@
-//! Overlapping rounds. A *round* is a request to other members that serves all callers who were waiting when it started, such as a
-//! batch of commits or a confirmation of reads. If only one round were in flight, a caller would wait for the end of the current
-//! round, and then for its own.
+//! Overlapping rounds. A *round* is a request to other members that serves all callers who were waiting when it started, such as
+//! a batch of commits or a confirmation of reads. If only one round were in flight, a caller would wait for the end of the
+//! current round, and then for its own.
 //!
-//! Each round costs CPU time, so rounds overlap only as far as that shortens the wait. The time that a round takes beyond the round
-//! trip is spent on processors and disks, where more rounds only lengthen the queues.
+//! Each round costs CPU time, so rounds overlap only as far as that shortens the wait. The time that a round takes beyond the
+//! round trip is spent on processors and disks, where more rounds only lengthen the queues.
 //!
 //! - Rounds do not overlap if the members are close together, or if most of a round is such processing.
-//! - Otherwise they are spread over the round trip, because a burst of callers would fill all slots at once. The spacing grows with
-//!   the processing.
+//! - Otherwise they are spread over the round trip, because a burst of callers would fill all slots at once. The spacing grows
+//!   with the processing.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -173,7 +173,8 @@ mod tests {
         })
     }
 
-    /// Starts rounds of `duration` whenever it may, for ten times that long. Returns the most rounds in flight in the second half.
+    /// Starts rounds of `duration` whenever it may, for ten times that long. Returns the most rounds in flight in the second
+    /// half.
     async fn most_in_flight(rounds: &mut TimedRounds, round_trip: Duration, duration: Duration) -> usize {
         let begun = Instant::now();
         let mut most = 0;

@@ -1,4 +1,5 @@
-//! Checks the rules of overlapping batches and pipelined appends between distant members. Each rule has a bug that its test detects.
+//! Checks the rules of overlapping batches and pipelined appends between distant members. Each rule has a bug that its test
+//! detects.
 
 use std::time::Duration;
 

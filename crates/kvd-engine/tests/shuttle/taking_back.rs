@@ -26,8 +26,8 @@ fn open_with_both() -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// Publishes the first of three groups in flight, discards all later commits, and then applies `others` from a new leader. Returns
-/// the published batches.
+/// Publishes the first of three groups in flight, discards all later commits, and then applies `others` from a new leader.
+/// Returns the published batches.
 fn discard_later_groups(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
     let (sealed, decided) = client.engine.seal_overlapping();
     let (_, mut lost) = client.engine.seal_overlapping();

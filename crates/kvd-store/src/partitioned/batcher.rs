@@ -1,5 +1,6 @@
-//! Batches the small requests of one worker thread to one other node. Requests that arrive while a batch is in flight form the next
-//! batch, so every request is answered by a message that was sent after it was made. Between distant nodes, the batches overlap.
+//! Batches the small requests of one worker thread to one other node. Requests that arrive while a batch is in flight form the
+//! next batch, so every request is answered by a message that was sent after it was made. Between distant nodes, the batches
+//! overlap.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

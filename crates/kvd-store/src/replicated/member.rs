@@ -38,11 +38,11 @@ const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of threads for communication between members. The steps of one Raft group follow each other, so a second thread would
-/// be woken at almost every step and find no work. Slow work moves off this thread, so that heartbeats continue.
+/// The number of threads for communication between members. The steps of one Raft group follow each other, so a second thread
+/// would be woken at almost every step and find no work. Slow work moves off this thread, so that heartbeats continue.
 pub(crate) const MEMBER_THREADS: usize = 1;
 
-/// The same on a node of a partitioned store, whose Raft groups work in parallel.
+/// The number of such threads on a node of a partitioned store, whose Raft groups work in parallel.
 const NODE_THREADS: usize = 2;
 
 /// The size of the in-memory cache of recent log entries.

@@ -37,7 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(6);
 /// The most reads that the report of a violation lists.
 const LISTED_READS: usize = 16;
 
-/// What a response has shown about a key.
+/// The state of a key that a response has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sign {
     /// The key got a new TTL, from SET or PEXPIRE.

@@ -1,5 +1,5 @@
-//! Measures how many round trips between members an operation takes, beside etcd and an earlier kvd. The clients are beside
-//! their member, so only the links between members have a delay.
+//! Measures how many round trips between members an operation takes, compared with etcd and an earlier kvd. The clients are
+//! beside their member, so only the links between members have a delay.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -15,7 +15,8 @@ use super::{Sequencer, SequencerGuard};
 use crate::commit::queue::{Batch, Lanes, Queue};
 use crate::sync::{Ordering, injectable};
 
-/// The most groups that can be sealed but not visible. The number is fixed, so that nothing is allocated under the sequencer lock.
+/// The most groups that can be sealed but not visible. The number is fixed, so that nothing is allocated under the sequencer
+/// lock.
 pub const GROUPS_MAX: usize = 8;
 
 /// A group that is sealed but not visible.
@@ -24,7 +25,7 @@ pub(super) struct Group {
     reader_time: Now,
 }
 
-/// What a seal does with the earlier groups that are not visible yet.
+/// How a seal treats the earlier groups that are not visible yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EarlierGroups {
     /// They become part of the new group.

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep};
 
-use crate::net::network::{AppendResponse, Client};
+use super::{AppendResponse, Client};
 use crate::net::peers::APPENDS_MAX;
 use crate::protocol::control::OVERLAP_LEVEL;
 use crate::protocol::types::{Types, payload_bytes};
@@ -25,7 +25,7 @@ use crate::runtime::ticks::{next_tick, next_tick_at};
 /// The longest wait of an announcement for the next entries.
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(3);
 
-/// The same on a node whose partitions keep it busy. Each of them has entries less often than the node. Their
+/// The longest wait on a node whose partitions keep it busy. Each of them has entries less often than the node. Their
 /// announcements are due at the same instants, so that they share a packet.
 const BUSY_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(50);
 
@@ -194,7 +194,7 @@ impl Pipeline<'_> {
         self.announcer.pending = None;
 
         // openraft panics at a conflict with an acknowledged entry. Either this append has overtaken its predecessor on a new
-        // connection, or the follower has lost entries. The first append of the next pipeline tells the two apart.
+        // connection, or the follower has lost entries. The first append of the next pipeline distinguishes the two cases.
         if self.has_matched && matches!(appended.response, Ok(Err(AppendError::Conflict { .. }))) {
             return Some(Err(Unreachable::from_string("the follower lacks the entries of the previous append").into()));
         }
