@@ -141,20 +141,23 @@ fn renewed_before_a_sync() {
     reader.join().unwrap();
 }
 
-/// Like `renewed_before_a_sync`, but the renewal may be in the second of two groups in flight.
+/// Like `renewed_before_a_sync`, but an earlier group is in flight.
 fn renewed_in_a_later_group() {
     let engine = open(Visibility::WhenDurable, 1);
     Client::new(&engine).try_set(put_until(X, 1, END_MS)).unwrap();
     engine.make_visible(engine.seal().0);
     Client::new(&engine).set(X + 1, 1);
+    let (first, _) = engine.seal_overlapping();
 
     let writer = spawn(&engine, |client| {
         client.set(X, 2);
         client.engine.tick(END_MS);
     });
-    let proposer = spawn(&engine, |client| {
-        for sealed in [(); 2].map(|()| client.engine.seal_overlapping().0) {
+    let proposer = spawn(&engine, move |client| {
+        let (second, _) = client.engine.seal_overlapping();
+        for sealed in [first, second] {
             client.engine.make_visible(sealed);
+            assert!(client.get_once(X).is_some(), "a key that was renewed in time was missing after a group");
         }
     });
     let reader = spawn(&engine, |client| {
