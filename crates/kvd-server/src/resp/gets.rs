@@ -92,7 +92,10 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
             keys.push(key);
             end += len;
         }
-        if keys.is_empty() {
+
+        // If another request follows, the GETs share its batch, instead of taking a round trip of their own.
+        let rest = &input[end..];
+        if keys.is_empty() || rest.ends_with(b"\r\n") && plain_get::read(rest).is_none() {
             break;
         }
 

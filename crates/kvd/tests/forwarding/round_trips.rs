@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvd_testkit::{Nodes, Server};
+use kvd_testkit::{Nodes, Server, resp_request};
 use rustix::process::Signal;
 
 use super::{start_cluster, start_partitions, transfer_to};
@@ -244,4 +244,19 @@ fn the_writes_of_a_pipeline_do_not_wait_for_the_messages_between_them() {
     for reply in ["OK", "(integer) 0"].repeat(5) {
         assert_eq!(connection.read().to_string(), reply);
     }
+}
+
+#[test]
+fn a_partition_runs_a_write_without_waiting_for_the_get_before_it() {
+    let (nodes, _, leader) = start_partitions(SETTINGS);
+    let connection = &mut open(&nodes[leader]);
+    expect(connection, "SET {k}a 0", &["OK"]);
+    let before = count_sets(&nodes[leader]);
+
+    signal_others(&nodes, leader, Signal::STOP);
+    connection.send(&[resp_request(&["GET", "{k}a"]), resp_request(&["SET", "{k}a", "1"])].concat());
+    eventually(|| count_sets(&nodes[leader]) > before);
+
+    signal_others(&nodes, leader, Signal::CONT);
+    assert_eq!([connection.read().to_string(), connection.read().to_string()], ["\"0\"", "OK"]);
 }
