@@ -34,6 +34,11 @@ impl Levels {
         self.0.borrow().get(&member).copied()
     }
 
+    /// Forgets the reports below `level`.
+    fn forget_below(&self, level: u32) {
+        self.0.send_modify(|levels| levels.retain(|_, reported| *reported >= level));
+    }
+
     /// Returns the `members` that have reported a level below `level`.
     fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
         members.filter(|member| self.of(*member).is_some_and(|reported| reported < level)).collect()
@@ -61,10 +66,16 @@ pub(crate) async fn agree(
     let mut leaderships = applier.watch_leadership();
     let mut reports = levels.0.subscribe();
     let mut warned_about = Vec::new();
+    let mut previous_level = applier.level();
 
     loop {
         let members = applier.members();
         let agreed_level = applier.level();
+        if std::mem::replace(&mut previous_level, agreed_level) < agreed_level {
+            // All members have reported this level to the leader, so lower reports are from before their upgrade.
+            levels.forget_below(agreed_level);
+        }
+
         let older = levels.below(members.ids(), agreed_level);
         if older != warned_about && !older.is_empty() {
             warn!(
