@@ -150,13 +150,20 @@ impl Connection {
         let (sent, mut in_flight) = mpsc::unbounded_channel();
         let mut oldest = None;
 
+        // The connection counts as failed until its first response.
+        self.failure = Some((Instant::now(), ErrorKind::UnexpectedEof, String::new()));
+
         let ended = tokio::select! {
             biased;
             ended = self.receive_responses(reader, &mut oldest, &mut in_flight) => ended,
             ended = send_requests(writer, first, queue, &slots, &sent) => ended,
         };
 
-        let Err(error) = ended else { return };
+        let error = match ended {
+            Ok(()) if self.failure.is_none() => return,
+            Ok(()) => ErrorKind::UnexpectedEof.into(),
+            Err(error) => error,
+        };
         for request in oldest.into_iter().chain(std::iter::from_fn(|| in_flight.try_recv().ok())) {
             // The caller may have timed out.
             drop(request.response.send(Err(io::Error::new(error.kind(), error.to_string()))));
@@ -189,6 +196,7 @@ impl Connection {
             // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
             // the connection if it does not have the requested replica.
             self.backoff = BACKOFF[0];
+            self.failure = None;
         }
     }
 

@@ -11,7 +11,8 @@ use crate::net::link::Incoming;
 use crate::net::peers::APPENDS_MAX;
 
 /// Serves another member's requests until the connection fails. It passes them to `handle` in order, and reads further requests
-/// while earlier ones wait, for example for an fsync. A request that has been read finishes even if the connection closes.
+/// while earlier ones wait, for example for an fsync. If the other side closes the connection, the requests in progress still
+/// finish, up to the first response that cannot be sent.
 pub fn serve_peer(
     stream: Incoming,
     handle: &(dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Sync),
