@@ -456,11 +456,9 @@ impl LogApplier {
         let _ = self.visible.subscribe().wait_for(|visible| visible.revision >= revision.0).await;
     }
 
-    /// Waits up to `within` for the entry at `index`, if given, to be applied.
-    pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) {
-        if let Some(index) = index {
-            let _ = tokio::time::timeout(within, self.visible().wait_for(|visible| visible.at.index >= index)).await;
-        }
+    /// Waits up to `within` for the entry at `index` to be applied.
+    pub(crate) async fn wait_applied(&self, index: u64, within: Duration) {
+        let _ = tokio::time::timeout(within, self.visible().wait_for(|visible| visible.at.index >= index)).await;
     }
 
     pub(crate) fn last_applied(&self) -> LogPosition {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 use super::{AppendResponse, Client};
 use crate::net::peers::APPENDS_MAX;
 use crate::protocol::control::OVERLAP_LEVEL;
-use crate::protocol::types::{Types, payload_bytes};
+use crate::protocol::types::{LogId, Types, payload_bytes};
 use crate::raft::applier::{BYTES_IN_FLIGHT_MAX, VisibleState};
 use crate::runtime::ticks::{next_tick, next_tick_at};
 
@@ -88,7 +88,7 @@ pub(super) fn pipeline<'c>(client: &'c Client, requests: BoxStream<'static, Requ
     stream::unfold(pipeline, next).boxed()
 }
 
-impl Pipeline<'_> {
+impl<'c> Pipeline<'c> {
     async fn next_response(&mut self) -> Option<AppendResponse> {
         loop {
             let has_room = self.has_room();
@@ -106,7 +106,7 @@ impl Pipeline<'_> {
                 request = next_request, if has_room && has_requests => match request {
                     Some(request) if request.entries.is_empty() && self.has_sent => self.postpone(request),
                     Some(request) => self.send(request, false),
-                    None => self.end().await,
+                    None => self.end(),
                 },
                 () = self.announcer.wait_until_due(), if has_room && has_announcement => self.announce(),
                 else => return None,
@@ -139,8 +139,19 @@ impl Pipeline<'_> {
             leader_commit: request.leader_commit,
         });
 
+        let responding = client.append_unless_purged(request, visible, bytes_ahead);
+        self.push(responding, last, bytes, is_announcement);
+    }
+
+    fn push(
+        &mut self,
+        responding: impl Future<Output = AppendResponse> + Send + 'c,
+        last: Option<LogId>,
+        bytes: usize,
+        is_announcement: bool,
+    ) {
         let appending = async move {
-            let response = client.append_unless_purged(request, visible, bytes_ahead).await;
+            let response = responding.await;
             let is_complete = matches!(response, Ok(Ok(accepted)) if accepted == last);
             Appended { response, bytes, is_complete, is_announcement }
         };
@@ -169,15 +180,20 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Sends the last announcement, because no entries will follow.
-    async fn end(&mut self) {
-        let network = &self.client.network;
-        let committed = self.announcer.pending.as_ref().map(commit_index);
-        network.applier.wait_applied(committed, network.pause()).await;
-
-        self.announce();
+    /// Sends the last announcement as soon as its commit is visible, because no entries will follow.
+    fn end(&mut self) {
         self.requests = None;
-        self.announcer.pending = None;
+        let Some(announcement) = self.announcer.pending.take() else { return };
+
+        let client = self.client;
+        let last = announcement.last_log_id();
+        let bytes_ahead = self.bytes_in_flight;
+        let responding = async move {
+            let applier = &client.network.applier;
+            applier.wait_applied(commit_index(&announcement), client.network.pause()).await;
+            client.append_unless_purged(announcement, applier.last_applied(), bytes_ahead).await
+        };
+        self.push(responding, last, 0, true);
     }
 
     /// Returns the response that openraft must see, if any. An accepted announcement would only wake its core task.
