@@ -47,7 +47,7 @@ use crate::protocol::{access, libraries};
 use crate::raft::checksums::Checksums;
 use crate::runtime::offload::offload;
 
-/// Removing this many members of a sorted set takes long enough to delay the runtime's other tasks.
+/// Removing this many members of a collection can take long enough to delay the runtime's other tasks.
 const MANY_MEMBERS: usize = 4_096;
 
 /// A period during which this member is the leader.
@@ -265,7 +265,7 @@ impl LogApplier {
                     libraries::apply_changes(&mut state.metadata.tokens, tokens);
                     self.tokens.send_replace(state.metadata.tokens.clone());
                     self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
-                    (self.on_tokens)(&state.metadata.tokens);
+                    offload(|| (self.on_tokens)(&state.metadata.tokens));
                     Outcome::Done
                 }
                 ControlEntry::Level(level) => {
@@ -373,14 +373,14 @@ impl LogApplier {
             // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is the same on
             // every member.
             let mut apply = || self.engine.apply_all(&mut state.worker, &commits, batch.now_ms);
-            let is_slow = commits.iter().flat_map(|commit| &commit.effects).any(is_slow);
+            let is_slow = self.engine.is_throttled() || commits.iter().flat_map(|commit| &commit.effects).any(is_slow);
             let applied = if is_slow { offload(apply) } else { apply() };
             applied.map_err(|(revision, error)| diverged(revision, &error))?;
 
             // Advance the clock only after applying, so that readers see the time and the data change together.
             self.engine.tick_to(Now::at(batch.now_ms));
             self.engine.publish_committed(self.engine.seal().1);
-            self.engine.limit_follower_memory(&mut state.worker);
+            self.engine.limit_follower_memory(&mut state.worker, |work| offload(work));
         }
 
         state.revision = batch.last;
@@ -397,6 +397,10 @@ impl LogApplier {
         self.time.follow();
         failpoint!(UncommittedKept, return Ok(()));
 
+        offload(|| self.discard_uncommitted(state, leader))
+    }
+
+    fn discard_uncommitted(&self, state: &mut State, leader: LeaderState) -> io::Result<()> {
         let groups = if failpoint!(LaterBatchesKept) { 1 } else { leader.in_flight.len() };
         let sealed: Vec<Batch> = leader.in_flight.into_iter().take(groups).flat_map(|group| group.commits).collect();
         self.engine.discard_uncommitted(&mut state.worker, &sealed);
@@ -521,10 +525,15 @@ impl LogApplier {
     }
 }
 
-/// Returns whether an effect takes long to apply although it is small, because it removes many members of a sorted set.
+/// Returns whether an effect can take long to apply although it is small. A member may have only one thread for its heartbeats.
 fn is_slow(effect: &Effect<'_>) -> bool {
-    let Effect::Patch { kind: Kind::SortedSet, edits, .. } = effect else { return false };
-    decode(edits).any(|edit| matches!(edit, Ok(Edit::Cut { count, .. }) if count >= MANY_MEMBERS))
+    let is_large_cut = |edit| matches!(edit, Ok(Edit::Cut { count, .. }) if count >= MANY_MEMBERS);
+    match effect {
+        // The patch may have to split a large string into pages, or to pad it with zeros.
+        Effect::Patch { kind: Kind::PagedString, .. } => true,
+        Effect::Patch { edits, .. } => decode(edits).any(is_large_cut),
+        Effect::Put { .. } | Effect::Delta { .. } | Effect::Delete { .. } | Effect::Clear(_) => false,
+    }
 }
 
 fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
@@ -537,9 +546,25 @@ fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
 mod tests {
     use kvd_engine::Config;
     use kvd_journal::LogEntry;
+    use kvd_types::Key;
 
     use super::*;
     use crate::protocol::entry::from_log;
+
+    #[test]
+    fn small_patches_with_much_work_count_as_slow() {
+        for (kind, edit, expected) in [
+            (Kind::PagedString, Edit::Write { offset: 0, bytes: b"1" }, true),
+            (Kind::SortedSet, Edit::Cut { rank: 0, count: MANY_MEMBERS }, true),
+            (Kind::SortedSet, Edit::Cut { rank: 0, count: MANY_MEMBERS - 1 }, false),
+            (Kind::List, Edit::Insert { rank: 0, value: b"1" }, false),
+        ] {
+            let mut edits = Vec::new();
+            edit.encode(&mut edits);
+            let patch = Effect::Patch { key: Key::empty(), kind, base: None, edits: edits.into(), expires_at_ms: None };
+            assert_eq!(is_slow(&patch), expected, "{edit:?}");
+        }
+    }
 
     #[test]
     fn tokens_are_readable_while_an_entry_holds_the_lock() {

@@ -121,7 +121,7 @@ impl Proposer {
             if self.applier.current_leadership().is_none() {
                 self.follow().await;
             } else if !self.lead().await {
-                offload(|| self.applier.step_down());
+                self.applier.step_down();
             }
         }
     }
@@ -155,7 +155,7 @@ impl Proposer {
             // The leadership period begins when this entry is applied.
             let entry = self.applier.prepare_leadership(awaited);
             if !self.replicate(vec![Proposal::new(entry.entry([]), None)]).await {
-                offload(|| self.applier.step_down());
+                self.applier.step_down();
             }
         }
 

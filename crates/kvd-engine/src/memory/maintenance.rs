@@ -14,17 +14,22 @@ const MOVED_AT_ONCE: usize = 1_024;
 
 impl Engine {
     /// Frees the memory that a follower can do without, if it is above its limit. Call this after applying commits, which are
-    /// never refused.
-    pub fn limit_follower_memory(&self, worker: &mut Worker) {
+    /// never refused. Each step that can take tens of milliseconds is passed to `run_slow_step`.
+    pub fn limit_follower_memory(&self, worker: &mut Worker, run_slow_step: impl Fn(&mut dyn FnMut() -> bool) -> bool) {
         let store = self.store(worker);
         if store.memory_max.get() != u64::MAX {
             // Large values that were replaced otherwise wait for maintenance, which does not run while a member replays its log.
-            while has_excess_garbage(store, worker) && clean_up(store, worker) {}
+            while has_excess_garbage(store, worker) && run_slow_step(&mut || clean_up(store, worker)) {}
 
             while shed(store, worker) {
-                clean_up(store, worker);
+                run_slow_step(&mut || clean_up(store, worker));
             }
         }
+    }
+
+    /// Returns whether commits are being delayed, so that the freeing of memory can keep up.
+    pub fn is_throttled(&self) -> bool {
+        self.parts().heap.write_rate().is_some()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Drives a leader's applier without Raft, so that a test decides which batches are in flight and when they commit.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_engine::{Config, Engine, Visibility};
 use kvd_failpoints::{Fault, inject};
 use kvd_journal::{LogEntry, SharedState};
-use kvd_types::{Command, Key, Now, Revision, Set};
+use kvd_types::{Command, Key, Now, Revision, Set, Ttl};
 
 use super::*;
 use crate::protocol::control::ClusterMetadata;
@@ -145,6 +146,18 @@ fn no_batch_follows_a_large_one() {
         ensure(leader.applier.may_overlap(), "a committed batch still counts".to_owned())
     };
     passes_and_detects(scenario, Fault::BytesInFlightUnbounded);
+}
+
+#[test]
+fn a_transfer_waits_for_all_batches() {
+    let leader = Leader::start();
+    let lease = Set { ttl: Ttl::Ms(60_000), ..Set::new(Key::empty(), "") };
+    leader.engine.execute(&mut leader.engine.worker(), &Command::Set(lease)).unwrap();
+    leader.propose(&["a"], 1);
+    assert!(leader.applier.may_overlap());
+
+    leader.applier.time.freeze(Duration::from_secs(60));
+    assert!(!leader.applier.may_overlap());
 }
 
 #[test]
