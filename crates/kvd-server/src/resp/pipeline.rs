@@ -34,9 +34,11 @@ pub(crate) struct Pipeline<'r> {
     pub(crate) planned: Option<Plan<'r>>,
     /// The latest request that has reserved memory for a copy of its large arguments.
     admitted: Option<usize>,
-    /// The requests that wait to run together, in this store or in partitions.
+    /// The requests that wait to run together in this store.
     chunk: Chunk<'r>,
-    pending: Pending<'r>,
+    /// The requests that wait to run together in partitions. Only the slow path creates this, so that other pipelines need not
+    /// drop it.
+    pending: Option<Box<Pending<'r>>>,
     pub(crate) stopwatch: Stopwatch,
 }
 
@@ -97,7 +99,7 @@ impl<'r> Pipeline<'r> {
             planned: None,
             admitted: None,
             chunk: Chunk::new(requests.len()),
-            pending: Pending::default(),
+            pending: None,
             stopwatch: Stopwatch::new(start),
         }
     }
@@ -137,6 +139,7 @@ impl<'r> Pipeline<'r> {
                 // The rare futures are boxed so that they do not add to the size of every connection.
                 if session.needs_slow_path {
                     let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
+                    let pending = pending.get_or_insert_default();
                     match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
                         Next::Execute(plan) => self.planned = plan,
                         Next::Full => return Pause::Full,
@@ -149,7 +152,7 @@ impl<'r> Pipeline<'r> {
                             self.rest.start += 1;
                             match blocked {
                                 Some(blocked) => return Pause::Blocked(blocked),
-                                None if self.pending.is_empty() => self.lap(session),
+                                None if pending.is_empty() => self.lap(session),
                                 None => {}
                             }
                             continue;
@@ -184,7 +187,9 @@ impl<'r> Pipeline<'r> {
             }
         }
 
-        if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
+        if let Some(pending) = self.pending.as_mut().filter(|pending| !pending.is_empty())
+            && !Box::pin(pending.drain(session)).await
+        {
             return Pause::Full;
         }
         self.lap(session);
@@ -210,7 +215,7 @@ impl<'r> Pipeline<'r> {
     /// Removes the requests that have not started, and returns their number. Those that have started still get their replies,
     /// which is `error` if they have not reached their partition.
     pub(crate) fn cancel(&mut self, error: &'static str) -> usize {
-        self.pending.refusal = Some(error);
+        self.pending.get_or_insert_default().refusal = Some(error);
         std::mem::replace(&mut self.rest.end, self.rest.start) - self.rest.start
     }
 
@@ -370,7 +375,9 @@ impl<'r> Pipeline<'r> {
 
         let Err(no_room) = session.reserve_values(bytes + commit_bytes).await else { return LargeRequest::Admitted };
 
-        if !self.pending.drain(session).await {
+        if let Some(pending) = &mut self.pending
+            && !pending.drain(session).await
+        {
             return LargeRequest::OutputFull;
         }
         transaction::reject(session, request, &session.error(no_room));

@@ -192,7 +192,8 @@ impl Connection<'_> {
         parser: &mut Parser,
         buffers: &mut IoBuffers,
         is_amid_request: bool,
-        end_signal: &mut (impl Future<Output = ()> + Unpin),
+        // This type gives `receive` a second instance, so that the usual one is still inlined into its only caller.
+        mut end_signal: &mut (dyn Future<Output = ()> + Unpin),
     ) -> io::Result<Event> {
         let store = self.session.store.expect("only a loaded store has watched keys");
         let is_transfer_waiting = store.member().is_some_and(|member| member.try_admit().is_none());
@@ -202,7 +203,7 @@ impl Connection<'_> {
             self.session.confirm_watch().await;
         } else {
             let is_leader = {
-                let mut receiving = pin!(self.receive(parser, buffers, is_amid_request, end_signal));
+                let mut receiving = pin!(self.receive(parser, buffers, is_amid_request, &mut end_signal));
                 if let Ok(event) = timeout(WATCH_PAUSE_MAX, &mut receiving).await {
                     return event;
                 }
