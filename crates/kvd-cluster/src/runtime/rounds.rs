@@ -141,9 +141,11 @@ impl<F: Future<Output = bool>> Rounds<F> {
 
     /// Records an upper bound of the round trip time. Rounds that also wait for disks need such samples from other requests.
     pub(crate) fn note_round_trip(&mut self, sample: Duration) {
+        // The samples from before a pause are not recent.
+        let period = self.period_start.elapsed();
+        self.recent_round_trip = if period < 2 * SAMPLING_PERIOD { self.recent_round_trip.min(sample) } else { sample };
         self.round_trip = self.round_trip.min(sample);
-        self.recent_round_trip = self.recent_round_trip.min(sample);
-        if self.period_start.elapsed() < SAMPLING_PERIOD {
+        if period < SAMPLING_PERIOD {
             return;
         }
 
@@ -212,6 +214,17 @@ mod tests {
         let mut rounds = Rounds::default();
         rounds.note_round_trip(Duration::ZERO);
         assert_eq!(most_in_flight(&mut rounds, latency / 2, latency).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_sample_after_a_pause_counts() {
+        let round_trip = Duration::from_millis(10);
+        let mut rounds = Rounds::default();
+        rounds.note_round_trip(Duration::ZERO);
+        tokio::time::advance(2 * SAMPLING_PERIOD).await;
+
+        rounds.note_round_trip(round_trip);
+        assert!(most_in_flight(&mut rounds, round_trip, 2 * round_trip).await > 1);
     }
 
     #[tokio::test(start_paused = true)]
