@@ -1,6 +1,7 @@
 """Compares every data command and five application mixes with the newest Valkey and Redis.
 
 docs/benchmarks.md describes the method. The cases are in workloads/catalog.py, and the mixes in workloads/mixes.py.
+The steps in workloads/steps.py compare kvd with Valkey on both sides of kvd's thresholds.
 A data command without a case fails the run, and so does an error reply.
 """
 
@@ -15,14 +16,16 @@ from pathlib import Path
 
 import driver
 from driver import CORES, Program
-from workloads import catalog, mix_runner, report
+from workloads import catalog, mix_runner, report, step_runner
 from workloads.case import Case
 from workloads.case_runner import Budget, Runner
 from workloads.datasets import Dataset, Shape
 from workloads.mixes import MIX_NAMES, MIXES
 from workloads.phases import BUSY, WARM_UP, Phase, measure_round
 from workloads.report import Row
-from workloads.subject import Subject
+from workloads.step_runner import Step
+from workloads.steps import SCRIPT_STEPS, STEPS
+from workloads.subject import Sample, Subject
 
 from harness.checks import Failure
 from harness.commands import TARGET_DIR
@@ -40,6 +43,10 @@ def selectors(dataset: Dataset, case: Case) -> set[str]:
     return {"commands", f"type:{kind}", *(command.split()[0].lower() for command in case.commands)}
 
 
+def step_selectors(step: Step) -> set[str]:
+    return {"steps", f"step:{step.name}", "step:scripts" if step in SCRIPT_STEPS else "step:data"}
+
+
 def new_lab(options: argparse.Namespace) -> AbstractContextManager[Lab]:
     return temporary_lab(options.bin_dir, options.work)
 
@@ -55,7 +62,7 @@ def supported_commands(program: Program, options: argparse.Namespace) -> set[str
 
 
 def check(kvd: Program, options: argparse.Namespace) -> None:
-    """Runs every case, and every mix except BullMQ, on little data."""
+    """Runs every case, and every mix except BullMQ, on little data. Runs every step at its smallest size."""
     supported_commands(kvd, options)
     budget = Budget(cpu_seconds=0, waiters=4, maintenance_seconds=0)
 
@@ -66,6 +73,16 @@ def check(kvd: Program, options: argparse.Namespace) -> None:
             runner = Runner(Dataset(kind, shape), budget)
             for case in cases:
                 runner.run(case, [subject])
+
+    with new_lab(options) as lab:
+        subject = Subject(lab, kvd, takes_snapshots=False, connections=2)
+        for step in STEPS:
+            subject.call("FLUSHALL", "SYNC")
+            with subject.running(step.row_title(step.sizes[0])):
+                load = step_runner.Load(step.work(step.sizes[0]), subject)
+                # The second request of a connection can depend on the first.
+                load.send_wave()
+                load.send_wave()
 
     for name, build in MIXES.items():
         with new_lab(options) as lab:
@@ -132,6 +149,19 @@ def measure_bullmq(programs: list[Program], options: argparse.Namespace) -> dict
     return rows
 
 
+def measure_step(step: Step, size: int, programs: list[Program], options: argparse.Namespace) -> Row:
+    """Gives each measurement a new server, which has no compiled code or garbage from other sizes."""
+    work = step.work(size)
+
+    def measure(program: Program) -> Sample:
+        with new_lab(options) as lab:
+            subject = Subject(lab, program, takes_snapshots=False, connections=step_runner.CONNECTIONS)
+            with subject.running(step.row_title(size)):
+                return step_runner.Load(work, subject).measure(options.cpu_ms / 1_000)
+
+    return Row([{program.name: measure(program) for program in order} for order in driver.rotations(options.rounds, programs)])
+
+
 def compare_cases(programs: list[Program], options: argparse.Namespace) -> None:
     if rows := measure_cases(programs, options):
         part = driver.new_part(programs, options.rounds, report.to_json(rows))
@@ -152,15 +182,29 @@ def compare_mixes(programs: list[Program], options: argparse.Namespace) -> None:
         print(report.mixes_report(part), end="")
 
 
+def compare_steps(programs: list[Program], options: argparse.Namespace) -> None:
+    rows: dict[str, Row] = {}
+    for step in STEPS:
+        if step_selectors(step).intersection(options.only):
+            print(f"measuring step:{step.name}", file=sys.stderr)
+            rows |= {step.row_title(size): measure_step(step, size, programs, options) for size in step.sizes}
+
+    if rows:
+        part = driver.new_part(programs, options.rounds, report.to_json(rows))
+        driver.save_part(options.output, "steps", part)
+        print(f"{driver.setup_line(part)}\n{step_runner.table(STEPS, part)}", flush=True)
+
+
 def parse_options() -> argparse.Namespace:
     known = {name for dataset, cases in catalog.by_dataset().items() for case in cases for name in selectors(dataset, case)}
     groups = ["commands", "mixes", *MIX_NAMES, *sorted(name for name in known if name.startswith("type:"))]
+    groups += sorted({name for step in STEPS for name in step_selectors(step)})
     choices = f"names of commands separated by spaces, or some of: {', '.join(groups)}"
 
     parser = driver.new_parser(__doc__, rounds=3, has_peers=True, has_output=True)
     driver.add_kvd_bench_option(parser)
     add = parser.add_argument
-    add("--only", nargs="+", type=str.lower, default=["commands", "mixes"], help=f"Select {choices}")
+    add("--only", nargs="+", type=str.lower, default=["commands", "steps", "mixes"], help=f"Select {choices}")
     add("--release", type=driver.absolute_path, help="Also run the mixes on the profile-guided kvd in this directory")
     add("--work", type=Path, default=TARGET_DIR / "bench-commands", help="Set a directory on a disk for the servers' data")
     add("--cpu-ms", type=float, default=40, help="Set the server CPU time after which a case ends (default: 40)")
@@ -197,6 +241,7 @@ def main() -> None:
     gc.disable()
 
     compare_cases([kvd, *peers], options)
+    compare_steps([kvd, *(peer for peer in peers if peer.name == "Valkey")], options)
     compare_mixes([kvd, *releases, *peers], options)
 
 

@@ -44,9 +44,9 @@ benchmark = $(PYTHON) bench/$1.py --bin-dir $(RELEASE_BIN) $(ARGS)
 # $(call bench_output,FILE,PARTS) updates the published raw data, but only in a run with the usual options. ONLY may select among PARTS.
 bench_output = $(if $(filter-out $2,$(bench_parts))$(ROUNDS)$(ARGS),,--output bench/results/$1)
 
-bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 6 minutes for each of ROUNDS=3
+bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command, the steps at thresholds and five application mixes (or ONLY=hset,steps,mixes) with Valkey and Redis; takes 7 minutes for each of ROUNDS=3
 	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
-		$(addprefix --release=,$(RELEASE)) $(call bench_output,commands.json,commands mixes)
+		$(addprefix --release=,$(RELEASE)) $(call bench_output,commands.json,commands steps mixes)
 
 # The published table needs a baseline.
 bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp and BASELINE; takes 2 minutes for each of ROUNDS=5

@@ -23,7 +23,8 @@ profile: kvd-bench
 	$(LLVM_PROFDATA) --version >/dev/null
 	bash dist/build.sh $(TRIPLE) dynamic kvd -Cprofile-generate=$(PGO)/counts
 	rm -rf $(PGO)
-	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
+	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --only commands mixes --rounds 1 \
+		--bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
 	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
 	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
 
