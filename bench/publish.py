@@ -5,8 +5,9 @@ import re
 import aims_report
 import driver
 import unpipelined
-from workloads import report
+from workloads import report, step_runner
 from workloads.mixes import MIX_NAMES
+from workloads.steps import STEPS
 
 from harness.checks import Failure
 from harness.commands import ROOT
@@ -83,6 +84,8 @@ def publish_unpipelined(part: driver.Part) -> None:
 def main() -> None:
     commands = driver.published("commands")
     publish_commands(commands["commands"], commands["mixes"])
+    if steps := commands.get("steps"):
+        replace_table("bench/steps.md", "Results", step_runner.table(STEPS, steps), steps)
     publish_unpipelined(driver.published("unpipelined")["unpipelined"])
 
     for name, part in driver.published("aims").items():

@@ -1,6 +1,7 @@
 """Measures one kind of work at sizes on both sides of a threshold, and formats the results."""
 
 import itertools
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -13,6 +14,8 @@ from . import report
 from .subject import Sample, Subject
 
 CONNECTIONS = 8
+# This client is slower than the server in some cases. They end after this multiple of their CPU time has elapsed.
+ELAPSED_FACTOR_MAX = 3
 
 # A command and its expected reply. A set stands for an array in any order.
 Exchange = tuple[Command, object]
@@ -72,9 +75,10 @@ class Load:
 
     def send(self, cpu_seconds: float) -> int:
         """Sends whole periods until the server has used this much CPU time. Returns the number of requests."""
-        deadline = thread_cpu_seconds(self.subject.pid) + cpu_seconds
+        cpu_deadline = thread_cpu_seconds(self.subject.pid) + cpu_seconds
+        deadline = time.monotonic() + ELAPSED_FACTOR_MAX * cpu_seconds
         requests = 0
-        while not requests or thread_cpu_seconds(self.subject.pid) < deadline:
+        while not requests or (thread_cpu_seconds(self.subject.pid) < cpu_deadline and time.monotonic() < deadline):
             for _ in range(self.work.period):
                 self.send_wave()
             requests += self.work.period * len(self.subject.connections)
