@@ -207,9 +207,10 @@ def lrange(count: int) -> Work:
     return reads([(("RPUSH", "key", *names(count)), count)], (("LRANGE", "key", 0, -1), names(count)))
 
 
-def pipelined_lrange(count: int) -> Work:
+def pipelined_lrem(count: int) -> Work:
+    """Searches a whole list in a write command that follows another write."""
     return writes(
-        lambda key, turn: [(("INCR", f"{key}:reads"), turn + 1), (("LRANGE", key, 0, -1), names(count))],
+        lambda key, turn: [(("INCR", f"{key}:searches"), turn + 1), (("LREM", key, 0, member_name(count)), 0)],
         lambda key: [(("RPUSH", key, *names(count)), count)],
     )
 
@@ -265,7 +266,7 @@ DATA_STEPS = [
     Step("hset", "HSET of {} B", (3_900, 4_100, 250_000, 270_000), hset),
     Step("hget", "HGET of {} B", (250_000, 270_000), hget),
     Step("lrange", "LRANGE of {} short elements", (4_000, 4_200), lrange),
-    Step("lrange-pipeline", "INCR and LRANGE of {} elements", (250, 270), pipelined_lrange),
+    Step("lrem", "INCR and LREM among {} elements", (250, 270), pipelined_lrem),
     Step("lrange-bytes", "LRANGE of {} elements of 1 KB", (250, 270, 1_000, 1_100), long_lrange),
     Step("smembers", "SMEMBERS of {} members", (3_700, 4_200), smembers),
     Step("lpos", "LPOS of the last of {} elements", (4_000, 4_200), lpos),
