@@ -72,6 +72,15 @@ const UNEXEMPT_LIMIT_MAX: u64 = 8 << 20;
 const PARTITION_BYTES: u64 = 768 << 10;
 const NODE_BYTES_MAX: u64 = 176 << 20;
 
+/// The thread's latest measurement of the allocator's memory.
+static RECENT_USAGE: Mutex<Option<Usage>> = Mutex::new(None);
+
+/// Returns the allocator's memory as the thread has last measured it, because a measurement is too slow for every request.
+pub fn recent_usage() -> Usage {
+    let recent = *locked(&RECENT_USAGE);
+    recent.unwrap_or_else(Usage::measure)
+}
+
 /// The stores of this process.
 pub(crate) static HEAP: LazyLock<Heap> = LazyLock::new(Heap::default);
 
@@ -211,6 +220,7 @@ impl Monitor {
         loop {
             let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
             let usage = Usage::measure();
+            *locked(&RECENT_USAGE) = Some(usage);
             let resident = counted_memory();
             let bound = resident_bytes_max(settings.memory_bytes_max, settings.is_member);
             let headroom = bound.saturating_sub(resident.bytes);

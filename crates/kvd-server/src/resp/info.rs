@@ -1,6 +1,7 @@
 //! The INFO command. It reports the Redis fields that dashboards and client libraries read. Fields that kvd does not
-//! track are 0 or omitted; docs/reference/redis-commands.md lists them.
+//! track are omitted. The fields of a feature that kvd lacks have the values that Redis reports while the feature is unused.
 
+use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::process;
 use std::sync::atomic::Ordering;
@@ -10,7 +11,8 @@ use bytesize::ByteSize;
 use kvd_redis::Naming;
 use kvd_resp::encode::Output;
 use kvd_rest::body::StatsAnswer;
-use kvd_store::{Backend, SnapshotRequests, SnapshotStatus, StoreInfo, locked};
+use kvd_store::timing::SNAPSHOTS;
+use kvd_store::{Backend, CLIENTS, SnapshotRequests, SnapshotStatus, StoreInfo, heap, locked};
 
 use super::clients::Listening;
 use super::settings::eviction_policy;
@@ -26,14 +28,16 @@ pub(crate) const REDIS_VERSION: &str = "7.4.0";
 /// A section's name and the function that writes it.
 type Section = (&'static str, fn(&mut Lines, &InfoSource<'_>));
 
-const SECTIONS: [Section; 12] = [
+const SECTIONS: [Section; 14] = [
     ("Server", server),
+    ("TLS", tls),
     ("Clients", clients),
     ("Memory", memory),
     ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
+    ("Modules", |_, _| {}),
     ("Commandstats", command_stats),
     ("Errorstats", error_stats),
     ("Latencystats", latency_stats),
@@ -44,8 +48,8 @@ const SECTIONS: [Section; 12] = [
 /// The section names that select all sections.
 const ALL: [&str; 2] = ["all", "everything"];
 
-/// The sections that INFO leaves out by default, as in Redis.
-const OPTIONAL: [&str; 2] = ["Commandstats", "Latencystats"];
+/// The sections that INFO leaves out by default, as in Valkey.
+const OPTIONAL: [&str; 3] = ["TLS", "Commandstats", "Latencystats"];
 
 /// The data from which sections are built.
 struct InfoSource<'s> {
@@ -85,7 +89,7 @@ pub(crate) fn mode(server: &ServerState) -> &'static str {
     if is_partitioned(server) { "cluster" } else { "standalone" }
 }
 
-fn is_partitioned(server: &ServerState) -> bool {
+pub(crate) fn is_partitioned(server: &ServerState) -> bool {
     server.backend.get().is_some_and(Backend::is_partitioned)
 }
 
@@ -107,6 +111,19 @@ impl Lines {
         self.write(format_args!("{name}:{value}"));
     }
 
+    /// Writes fields that are always 0.
+    fn zeros(&mut self, names: &[&str]) {
+        for name in names {
+            self.field(name, 0);
+        }
+    }
+
+    /// Writes `NAME_ratio` and `NAME_bytes`, which compare an amount of memory with the part of it that is in use.
+    fn overhead(&mut self, name: &str, total: u64, used: u64) {
+        self.field(&format!("{name}_ratio"), format_args!("{:.2}", total as f64 / used.max(1) as f64));
+        self.field(&format!("{name}_bytes"), i128::from(total) - i128::from(used));
+    }
+
     fn write(&mut self, line: std::fmt::Arguments<'_>) {
         write!(self.0, "{line}\r\n").expect("writing to a String cannot fail");
     }
@@ -117,6 +134,7 @@ fn server(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("redis_version", REDIS_VERSION);
     lines.field("kvd_version", env!("CARGO_PKG_VERSION"));
     lines.field("redis_mode", mode(source.server));
+    lines.field("server_mode", mode(source.server));
     lines.field("os", std::env::consts::OS);
     lines.field("arch_bits", usize::BITS);
     lines.field("process_id", process::id());
@@ -133,12 +151,23 @@ fn run_id(source: &InfoSource<'_>) -> String {
     format!("{epoch:040x}")
 }
 
+fn tls(lines: &mut Lines, source: &InfoSource<'_>) {
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let remaining_s = source.server.tls.load().as_ref().map_or(0, |tls| i128::from(tls.expires_s) - i128::from(now_s));
+    lines.field("tls_server_cert_expires_in_seconds", remaining_s);
+}
+
 fn clients(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("connected_clients", source.shared.clients.open());
     lines.field("maxclients", source.server.config.limits.connections_max);
     lines.field("blocked_clients", source.shared.clients.blocked() + source.shared.server.waiting_pops.open());
     lines.field("tracking_clients", source.shared.clients.ids(Listening::is_tracking).len());
     lines.field("pubsub_clients", source.shared.clients.ids(Listening::is_subscriber).len());
+
+    // kvd has no CLIENT PAUSE.
+    lines.field("paused_reason", "none");
+    lines.field("paused_actions", "none");
+    lines.field("paused_timeout_milliseconds", 0);
 }
 
 fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
@@ -152,8 +181,7 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     if let Some(rss) = stats.memory.rss {
         lines.field("used_memory_rss", rss);
         lines.field("used_memory_rss_human", human(rss));
-        lines.field("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
-        lines.field("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));
+        lines.overhead("mem_fragmentation", rss, used);
     }
 
     let peak = source.server.activity.memory_peak_bytes(used);
@@ -174,7 +202,31 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("maxmemory", limit);
     lines.field("maxmemory_human", human(limit));
     lines.field("maxmemory_policy", eviction_policy(source.server));
+    if let Some(total) = kvd_platform::physical_memory_bytes() {
+        lines.field("total_system_memory", total);
+        lines.field("total_system_memory_human", human(total as u64));
+    }
+
+    lines.field("mem_clients_normal", CLIENTS.stats().held_bytes);
+    // These fields belong to Redis's replication protocol.
+    lines.zeros(&["mem_clients_slaves", "mem_replication_backlog", "mem_total_replication_buffers"]);
+
+    allocator(lines, stats.memory.rss);
+}
+
+fn allocator(lines: &mut Lines, rss: Option<u64>) {
+    let usage = heap::recent_usage();
+    let active = usage.allocated + usage.fragmented;
+
     lines.field("mem_allocator", "jemalloc");
+    lines.field("allocator_allocated", usage.allocated);
+    lines.field("allocator_active", active);
+    lines.field("allocator_resident", usage.total);
+    lines.overhead("allocator_frag", active, usage.allocated);
+    lines.overhead("allocator_rss", usage.total, active);
+    if let Some(rss) = rss {
+        lines.overhead("rss_overhead", rss, usage.total);
+    }
 }
 
 fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
@@ -183,6 +235,7 @@ fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
     let is_ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
 
     lines.field("loading", u8::from(source.stats.is_none()));
+    lines.field("async_loading", 0);
     // Revisions of different partitions can't be compared.
     if let Some(stats) = &source.stats
         && let Some(durability) = durability
@@ -194,18 +247,35 @@ fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("rdb_bgsave_in_progress", u8::from(is_in_progress));
     lines.field("rdb_last_save_time", last.made_ms / 1_000);
     lines.field("rdb_last_bgsave_status", is_ok(last.failure.is_none()));
+    lines.field("rdb_saves", SNAPSHOTS.read().count());
+    if let Some(stats) = &source.stats {
+        lines.field("rdb_last_load_keys_loaded", stats.durability.loaded_keys);
+    }
 
     lines.field("aof_enabled", u8::from(durability.is_some()));
     let is_journal_ok =
         durability.is_none_or(|durability| durability.failure.is_none()) && store_error(source).is_none();
     lines.field("aof_last_write_status", is_ok(is_journal_ok));
-    // The journal is never rewritten. Segments are deleted once a snapshot covers them.
-    lines.field("aof_rewrite_in_progress", 0);
     if let Some(stats) = &source.stats
         && durability.is_some()
     {
         lines.field("aof_current_size", stats.durability.journal_bytes);
     }
+
+    // The journal is never rewritten. Segments are deleted once a snapshot covers them.
+    lines.zeros(&[
+        "aof_rewrite_in_progress",
+        "aof_rewrite_scheduled",
+        "aof_rewrites",
+        "aof_rewrites_consecutive_failures",
+    ]);
+    lines.field("aof_last_rewrite_time_sec", -1);
+    lines.field("aof_current_rewrite_time_sec", -1);
+    lines.field("aof_last_bgrewrite_status", "ok");
+
+    // The server never forks, so it has no copy-on-write memory.
+    lines.zeros(&["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
+    lines.zeros(&["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
 }
 
 fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
@@ -222,6 +292,9 @@ fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("instantaneous_output_kbps", kib(send_rate));
     // Connections over the limit wait instead of being rejected.
     lines.field("rejected_connections", 0);
+    // The server never forks, and has neither MIGRATE nor Redis's replication protocol.
+    lines.zeros(&["total_forks", "latest_fork_usec", "migrate_cached_sockets"]);
+    lines.zeros(&["sync_full", "sync_partial_ok", "sync_partial_err", "slave_expires_tracked_keys"]);
 
     let channels = &source.server.channels;
     lines.field("pubsub_channels", channels.count(Naming::Channel));
@@ -229,7 +302,11 @@ fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("pubsubshard_channels", channels.count(Naming::Shard));
 
     let feed = locked(&source.shared.feed).upgrade();
+    let broadcasts = feed.as_ref().map(|feed| feed.keys.broadcasts()).unwrap_or_default();
+    let prefixes: BTreeSet<_> = broadcasts.iter().flat_map(|broadcast| &broadcast.prefixes).collect();
     lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
+    lines.field("tracking_total_prefixes", prefixes.len());
+
     let disconnected = channels.mailboxes.disconnected.load(Ordering::Relaxed); // Relaxed: this count guards no other data
     lines.field("client_output_buffer_limit_disconnections", disconnected);
 }
@@ -258,11 +335,17 @@ fn latency_stats(lines: &mut Lines, source: &InfoSource<'_>) {
     }
 }
 
+/// Describes a primary without replicas, because the members of a cluster do not use Redis's replication protocol.
 fn replication(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("role", "master");
     lines.field("connected_slaves", 0);
     lines.field("master_replid", run_id(source));
+    lines.field("master_replid2", format_args!("{:040}", 0));
     lines.field("master_repl_offset", 0);
+    lines.field("second_repl_offset", -1);
+    lines.field("master_failover_state", "no-failover");
+    lines.zeros(&["replicas_waiting_psync", "repl_backlog_active", "repl_backlog_size"]);
+    lines.zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]);
 }
 
 /// Writes the CPU time in seconds.
@@ -270,6 +353,9 @@ fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
     let Some(time) = kvd_platform::cpu_time() else { return };
     lines.field("used_cpu_user", format_args!("{:.2}", time.user.as_secs_f64()));
     lines.field("used_cpu_sys", format_args!("{:.2}", time.system.as_secs_f64()));
+    // The server starts no child processes.
+    lines.field("used_cpu_user_children", "0.00");
+    lines.field("used_cpu_sys_children", "0.00");
 }
 
 /// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.

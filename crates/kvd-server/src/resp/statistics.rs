@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 
 use kvd_rest::body::StatsAnswer;
-use kvd_store::locked;
+use kvd_store::{CLIENTS, locked};
 
 use super::clients::Clients;
 use crate::activity::{OperationTotals, Totals};
@@ -31,6 +31,8 @@ impl Statistics {
             ("total_commands_processed", requests),
             ("total_net_input_bytes", received_bytes),
             ("total_net_output_bytes", sent_bytes),
+            ("evicted_clients", CLIENTS.stats().closed_clients),
+            ("acl_access_denied_auth", server.auth.failures.count()),
         ];
         if let Some(stats) = stats {
             fields.extend([

@@ -106,6 +106,24 @@ fn hot_key_stands_out_under_load() {
 }
 
 #[test]
+fn info_counts_snapshots_and_tracked_prefixes() {
+    let server = Server::start();
+    let mut connections = [resp(&server), resp(&server)];
+    for (connection, prefixes) in connections.iter_mut().zip(["PREFIX a PREFIX b", "PREFIX b PREFIX c"]) {
+        assert_eq!(connection.run_line(&format!("CLIENT TRACKING ON BCAST {prefixes}")), "OK");
+    }
+
+    let connection = &mut resp(&server);
+    assert_eq!(info(connection, "persistence")["rdb_saves"], "0");
+    connection.run_line("SET key 1");
+    assert_eq!(connection.run_line("SAVE"), "OK");
+
+    let all = info(connection, "all");
+    let fields = ["rdb_saves", "tracking_total_prefixes", "tls_server_cert_expires_in_seconds"];
+    assert_eq!(fields.map(|name| &all[name]), ["1", "3", "0"]);
+}
+
+#[test]
 fn resetstat_resets_only_what_redis_clients_see() {
     let server = Server::start();
     let mut connection = resp(&server);

@@ -242,3 +242,28 @@ fn flags_and_keys_agree_with_valkey() {
         assert_eq!(kvd.run_line(&line), valkey.run_line(&line), "{request}");
     }
 }
+
+/// Returns the section and the name of each field of INFO.
+fn info_fields(connection: &mut RespConnection) -> BTreeSet<String> {
+    let RespReply::Bulk(text) = connection.command(&["INFO", "everything"]) else { panic!("expected a string") };
+
+    let mut fields = BTreeSet::new();
+    for section in str::from_utf8(&text).unwrap().split("# ").skip(1) {
+        let (title, lines) = section.split_once("\r\n").unwrap();
+        let names = lines.lines().filter_map(|line| line.split_once(':'));
+        fields.extend(names.map(|(name, _)| format!("{title} {name}")));
+    }
+    fields
+}
+
+#[test]
+#[ignore = "needs Valkey: make test-commands"]
+fn info_fields_agree_with_valkey() {
+    let (_valkey, mut valkey) = Valkey::start();
+    let server = Server::start_with(&["--in-memory"]);
+
+    let in_valkey = info_fields(&mut valkey);
+    let in_kvd = info_fields(&mut open(&server));
+    let only_in_kvd = in_kvd.difference(&in_valkey).filter(|field| !field.contains("stats "));
+    assert_eq!(Vec::from_iter(only_in_kvd), ["Server kvd_version", "Server redis_mode"]);
+}
