@@ -32,6 +32,7 @@ STRINGS = [
     Case("MSETEX 2 {key} {value} {neighbour} {value} EX 3600", Effect.ALTERS),
     Case("MSETNX {destination} {value} {unique} {value}", Effect.PER_KEY),
     Case("RESTORE {key} 0 {payload} REPLACE", Effect.UPDATES),
+    Case("RESTORE-ASKING {key} 0 {payload} REPLACE", Effect.UPDATES),
     Case("APPEND {key} {unique}", Effect.ALTERS),
     Case("SETRANGE {key} 16 {unique}", Effect.ALTERS),
     Case("GETDEL {key}", Effect.PER_KEY),

@@ -133,13 +133,13 @@ def table(kind: str, templates: str, **options: Unpack[Options]) -> list[Case]:
     return cases
 
 
-def restore(name: str, elements: int, element_bytes: int) -> Case:
+def restore(name: str, elements: int, element_bytes: int, command: str = "restore") -> Case:
     """Returns a case that restores a list from a payload which is a small fraction of the list's size."""
 
     def build() -> list[bytes]:
-        return [encode("restore", key("new"), 0, compressed_list_payload(elements, element_bytes), "replace")]
+        return [encode(command, key("new"), 0, compressed_list_payload(elements, element_bytes), "replace")]
 
-    return Case(name, ("restore @new",), build, is_http=False)
+    return Case(name, (f"{command} @new",), build, is_http=False)
 
 
 REDIS_CASES = [
@@ -161,6 +161,7 @@ REDIS_CASES = [
     redis("dump-paged", "dump @paged"),
     restore("restore-value", 1, 4_000_000),
     restore("restore-members", 10_000, 400),
+    restore("restore-asking-value", 1, 4_000_000, "restore-asking"),
     redis("set-huge", "set @new HUGE", clients=4),
     redis("lcs-paged", "lcs @paged k0 len", errors="CROSSSLOT"),
     redis("mget-huge", "mget [@paged]30", clients=2),

@@ -29,6 +29,8 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags(1 << 9);
     /// The positions of the keys depend on other arguments.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 10);
+    /// Every node accepts the command's key, so the command is forwarded instead of redirected.
+    pub const ASKING: Flags = Flags(1 << 33);
 
     // These flags are only reported.
     pub(crate) const FAST: Flags = Flags(1 << 11);
@@ -75,7 +77,7 @@ impl Flags {
     pub(crate) const NEEDS_NO_STORE: Flags = Flags(1 << 30);
 
     /// The flags of COMMAND INFO, in Valkey's order.
-    const NAMES: [(Flags, &'static str); 18] = [
+    const NAMES: [(Flags, &'static str); 19] = [
         (Flags::WRITE, "write"),
         (Flags::READ, "readonly"),
         (Flags::DENYOOM, "denyoom"),
@@ -87,6 +89,7 @@ impl Flags {
         (Flags::STALE, "stale"),
         (Flags::SKIP_MONITOR, "skip_monitor"),
         (Flags::SKIP_COMMANDLOG, "skip_commandlog"),
+        (Flags::ASKING, "asking"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
         (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),

@@ -15,6 +15,9 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "restore" -4 [WRITE DENYOOM] ONE Generic "2.6.0" "O(N log N) where N is the size of the value"
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
         "Creates a key from the payload that DUMP has returned." Operation(restore);
+    "restore-asking" -4 [WRITE DENYOOM ASKING] ONE Generic "3.0.0" "O(N log N) where N is the size of the value"
+        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
+        "Works like RESTORE. A node of Redis Cluster sends it for MIGRATE." Operation(restore);
 };
 
 const BAD_DATA: Error = invalid("ERR Bad data format");

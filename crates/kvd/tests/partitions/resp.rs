@@ -458,6 +458,12 @@ fn redirecting_node_behaves_like_redis_cluster() {
         expect(&mut clients[leader], &format!("set {key} 1 => OK"));
         let lines = format!("get {key} => {moved}\nmulti => OK\ndel {key} => QUEUED\nexec => {moved}");
         expect(&mut clients[1 - leader], &lines);
+        expect(&mut clients[leader], "cluster meet => (error) ERR unknown subcommand 'meet'");
+
+        // MIGRATE follows no redirection.
+        let RespReply::Bulk(payload) = clients[leader].command(&["dump", key]) else { panic!("no payload") };
+        clients[1 - leader].send(&resp_request(&[b"restore-asking", key.as_bytes(), b"0", &payload, b"replace"]));
+        assert_eq!(clients[1 - leader].read().to_string(), "OK");
     }
 
     for client in &mut clients {

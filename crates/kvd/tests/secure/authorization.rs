@@ -121,8 +121,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("rpw", "bitcount k, bitfield_ro k, bitpos k 1, getbit k 0"),
     ("rpw", "dump k"),
     ("rw", "dump b"),
-    ("pw", "restore k 0 payload"),
-    ("w", "restore b 0 payload replace"),
+    ("pw", "restore k 0 payload, restore-asking k 0 payload"),
+    ("w", "restore b 0 payload replace, restore-asking b 0 payload replace"),
     ("pw", "move k 1, delex k, delex k ifeq v, delifeq k v, msetex 1 k b ex 9"),
     ("w", "msetex 2 a 1 b 2, delifeq b v"),
     // Geospatial indexes.

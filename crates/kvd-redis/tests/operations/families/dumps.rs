@@ -16,6 +16,7 @@ const TEMPLATES: &[(usize, &str)] = &[
         "RESTORE <key> (0|0|100000000|-1) <payload> [REPLACE|REPLACE REPLACE] [IDLETIME <index>] [FREQ (<index>|255|256)]",
     ),
     (4, "RESTORE <key> (0|1000|4000000000000) <payload> ABSTTL (REPLACE|[FREQ 1] [IDLETIME 1])"),
+    (2, "RESTORE-ASKING <key> (0|100000000|-1) <payload> [REPLACE]"),
 ];
 
 fn argument(name: &str, random: &mut Random) -> Option<String> {
@@ -35,14 +36,14 @@ fn argument(name: &str, random: &mut Random) -> Option<String> {
 /// Rules out a TTL that is so short that the key expires during the round, or so long that it overflows in Redis.
 fn is_defined(request: &Request, _: &mut dyn Target) -> bool {
     let is_risky = |ttl: &Vec<u8>| matches!(&ttl[..], b"1" | b"2" | b"1000" | b"9223372036854775807");
-    name_of(request) != "RESTORE" || has_word(request, "ABSTTL") || !request.get(2).is_some_and(is_risky)
+    !name_of(request).starts_with("RESTORE") || has_word(request, "ABSTTL") || !request.get(2).is_some_and(is_risky)
 }
 
 fn reconcile(exchange: &mut Exchange<'_>) {
     match &name_of(exchange.request)[..] {
         "DUMP" => exchange.clear_strings(),
         // The notification of a string comes from the server, and not from the operation.
-        "RESTORE" => {
+        "RESTORE" | "RESTORE-ASKING" => {
             let kind = exchange.kvd.target.call(&vec![b"TYPE".to_vec(), exchange.request[1].clone()]);
             if kind == Reply::Status("string".into()) {
                 exchange.accept_unchanged();

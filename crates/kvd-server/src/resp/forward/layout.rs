@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use kvd_cluster::Leader;
 use kvd_config::Address;
-use kvd_redis::{Cluster, CommandSpec};
+use kvd_redis::{Cluster, CommandSpec, Flags};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_store::{Access, Group, Map, Node, Report, Route, Viewpoint};
@@ -118,7 +118,8 @@ pub(crate) fn destination_of(
     let partition = match route {
         Route::Partition { number, slot } => {
             let may_stay = is_key_read && session.receipt.reads.is_local();
-            match redirects(session).then(|| moved_to(node, &map, &viewpoint(session), number, may_stay)).flatten() {
+            let may_redirect = redirects(session) && !spec.flags.has(Flags::ASKING);
+            match may_redirect.then(|| moved_to(node, &map, &viewpoint(session), number, may_stay)).flatten() {
                 Some((host, port)) => return Err(format!("MOVED {slot} {host}:{port}").into()),
                 None => number,
             }
