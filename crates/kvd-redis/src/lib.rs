@@ -40,7 +40,7 @@ pub use action::{
     Credentials, Diagnostics, Eval, Function, Hello, Kill, Messages, Naming, Policy, ReplyMode, Scan, Sort, Source,
     TimeoutArgument, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
 };
-pub use commands::{COMMANDS, GET, find, lookup, unknown};
+pub use commands::{COMMANDS, GET, find, lookup};
 pub use encoder::TransactionEncoder;
 pub use flags::Flags;
 pub use group::Group;

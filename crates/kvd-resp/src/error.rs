@@ -28,6 +28,8 @@ const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemo
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub const LOADING: &str = "LOADING kvd is loading the dataset in memory";
 pub const NO_LEADER: &str = "CLUSTERDOWN the cluster currently has no leader, so nothing was done; try again";
+/// Returned by CLUSTER and ASKING if the store has no partitions.
+pub const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
 pub const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";

@@ -147,7 +147,7 @@ fn find_other(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> 
 
 /// Returns the error for an unknown or unsupported command.
 #[cold]
-pub fn unknown(request: &Request<'_>) -> RespError {
+fn unknown(request: &Request<'_>) -> RespError {
     missing::refusal(request.get(0)).unwrap_or_else(|| error::unknown_command(request.get(0), request.from(1)))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_redis::{Action, Diagnostics, Messages, Naming, docs, glob};
 use kvd_resp::encode::Output;
-use kvd_resp::error::RespError;
+use kvd_resp::error::{CLUSTER_DISABLED, RespError};
 use kvd_rest::body::StatsAnswer;
 use kvd_script::Script;
 use kvd_store::{Access, Backend, Principal, Published};
@@ -120,6 +120,9 @@ pub(crate) async fn answer<C: Caller>(caller: &mut C, shared: &Shared, action: &
             slow_log::answer(output, &shared.server, principal, command);
         }
         Action::Wait(_) => caller.output().count(shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
+        Action::Cluster(_) if !info::is_partitioned(&shared.server) => {
+            return Err(RespError::Borrowed(CLUSTER_DISABLED).into());
+        }
         _ => return Ok(false),
     }
     Ok(true)

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use kvd_redis::reply::ReplyFormat;
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
-use kvd_resp::error::{LOADING, NO_AUTH};
+use kvd_resp::error::{CLUSTER_DISABLED, LOADING, NO_AUTH};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Store, sizes};
 
@@ -230,7 +230,8 @@ impl<'r> Pipeline<'r> {
             Ok(spec) => spec,
             Err(_) if !self.chunk.run(session) => return self.postpone(),
             Err(error) => {
-                transaction::reject(session, &request, &error);
+                let error = if needs_redis_cluster(session, &request) { CLUSTER_DISABLED } else { &error };
+                transaction::reject(session, &request, error);
                 return Rest::Nothing;
             }
         };
@@ -383,4 +384,13 @@ impl<'r> Pipeline<'r> {
         transaction::reject(session, request, &session.error(no_room));
         LargeRequest::Rejected
     }
+}
+
+/// Returns whether a request is a subcommand of CLUSTER that kvd lacks, and the store is known to have no partitions.
+#[cold]
+fn needs_redis_cluster(session: &Session<'_>, request: &Request<'_>) -> bool {
+    let name = request.get(0);
+    let is_subcommand = name.eq_ignore_ascii_case(b"cluster") && request.len() > 1;
+    let is_missing = is_subcommand && kvd_redis::lookup(name, Some(request.get(1))).is_none();
+    is_missing && session.server.backend.get().is_some_and(|backend| !backend.is_partitioned())
 }

@@ -482,7 +482,14 @@ fn redirecting_node_behaves_like_redis_cluster() {
 fn unpartitioned_store_does_not_report_cluster_mode() {
     let server = Server::start();
     let mut client = open(&server);
-    expect(&mut client, "cluster slots => (error) ERR unknown command 'cluster'\nmset a 1 b 2 => OK");
+    for command in ["cluster slots", "CLUSTER INFO", "cluster keyslot a", "cluster countkeysinslot 1", "asking"] {
+        assert_eq!(client.run_line(command), "(error) ERR This instance has cluster support disabled", "{command}");
+    }
+    let reply = client.command(&["eval", "return redis.call('cluster', 'info')", "0"]).to_string();
+    assert!(reply.starts_with("(error) ERR This instance has cluster support disabled"), "{reply}");
+
+    assert!(client.run_line("cluster help").contains("KEYSLOT"));
+    expect(&mut client, "cluster keyslot => (error) ERR wrong number\nmset a 1 b 2 => OK");
     assert!(client.run_line("info").contains("cluster_enabled:0") && client.run_line("hello").contains("standalone"));
 }
 

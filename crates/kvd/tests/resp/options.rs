@@ -121,7 +121,11 @@ fn unsupported_subcommands_and_options_are_rejected_by_name() {
         let request = example.map_or_else(|| format!("{command} {keyword}"), |example| example.2.to_owned());
 
         let reply = connection.run_line(&request);
-        let name = if command == "MODULE" { "modules" } else { keyword };
+        let name = match command {
+            "CLUSTER" => "cluster support disabled",
+            "MODULE" => "modules",
+            _ => keyword,
+        };
         assert!(reply.starts_with("(error) ERR") && reply.contains(name), "{request}: {reply}");
     }
 }

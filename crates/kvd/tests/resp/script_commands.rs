@@ -73,10 +73,8 @@ fn scripts_call_server_commands_with_partitions() {
 fn only_commands_flagged_noscript_are_refused() {
     let server = Server::start();
     let client = &mut open(&server);
-    // Only a partitioned store has CLUSTER and ASKING.
-    let is_available = |name: &str| !name.starts_with("cluster") && name != "asking";
 
-    for spec in COMMANDS.iter().filter(|spec| is_available(spec.name) && !spec.flags.has(Flags::NOSCRIPT)) {
+    for spec in COMMANDS.iter().filter(|spec| !spec.flags.has(Flags::NOSCRIPT)) {
         let mut words = Vec::from_iter(spec.name.split('|'));
         words.resize(words.len().max(spec.arity.unsigned_abs().into()), "1");
         let reply = call(client, &[], &words.join(" "));

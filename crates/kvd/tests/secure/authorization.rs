@@ -206,7 +206,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("", "publish __keyevent@0__:expired k"),
     ("", "monitor, script|kill, function|kill"),
     ("nrpw", "script|help, function|help, command|getkeys get k"),
-    // A server without partitions rejects these commands as unknown.
+    // A server without partitions rejects these commands, except HELP, before it checks any permission.
     (
         "nrpw",
         "asking, cluster|help, cluster|info, cluster|keyslot k, cluster|myid, cluster|nodes, cluster|shards, cluster|slots",

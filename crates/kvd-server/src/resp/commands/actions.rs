@@ -3,7 +3,7 @@
 use kvd_engine::Position;
 use kvd_redis::{Action, Messages, ReplyMode};
 use kvd_resp::encode::Protocol;
-use kvd_resp::error::RespError;
+use kvd_resp::error::{CLUSTER_DISABLED, RespError};
 use kvd_resp::parse::Request;
 use kvd_rest::reads::Reads;
 use kvd_store::{Access, Backend, StoreError};
@@ -74,7 +74,7 @@ async fn try_act<'s>(
         Action::Function(command) if command.changes_libraries() => {
             Box::pin(functions::change(session, command)).await?
         }
-        Action::Cluster(_) => return Err(kvd_redis::unknown(&request)),
+        Action::Cluster(_) => return Err(CLUSTER_DISABLED.into()),
         Action::Monitor => monitor(session)?,
         Action::Shutdown if session.is_proxied() => {
             return Err(
