@@ -155,6 +155,13 @@ pub fn refusal(error: &Error) -> RespError {
         Error::NotANumber => NOT_A_FLOAT.into(),
         Error::Overflow => OVERFLOW.into(),
         Error::LimitExceeded(LimitExceeded { limit: Limit::ValueBytes, .. }) => TOO_LONG.into(),
+        // The size of a command is always known, except for the decoded size of a payload.
+        Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual: None, .. }) => format!(
+            "ERR the payload expands to more than {max} bytes, which exceeds limits.batch_bytes_max; raise that limit, or \
+             write the value in parts"
+        )
+        .into(),
+        Error::LimitExceeded(exceeded) => format!("ERR {exceeded}; {}", exceeded.limit.advice()).into(),
         Error::NotLeader => NO_LEADER.into(),
         Error::MemoryFull { .. } => OUT_OF_MEMORY.into(),
         Error::NeverFits { .. } => format!("OOM {error}").into(),

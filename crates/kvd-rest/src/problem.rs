@@ -436,7 +436,7 @@ impl From<LimitExceeded> for Problem {
     /// Converts to a 413 error, or to 400 if the limit is the page size of a list.
     fn from(exceeded: LimitExceeded) -> Problem {
         let code = if exceeded.limit == Limit::ListItems { PAGE_LIMIT_EXCEEDED } else { LIMIT_EXCEEDED };
-        let mut problem = Problem::new(code, exceeded.to_string());
+        let mut problem = Problem::new(code, format!("{exceeded}; {}", exceeded.limit.advice()));
         let LimitExceeded { limit, max, actual, item: _ } = exceeded;
         problem.0.limit = Some(LimitHit { name: Cow::Borrowed(limit.name()), max, actual });
         problem

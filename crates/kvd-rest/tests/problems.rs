@@ -56,7 +56,12 @@ fn every_error_of_the_store_has_its_status_and_code() {
         let problem = response_builder.command_error(&command, error.clone());
         assert_eq!(status_and_code(&problem), (status, code), "{error:?}");
         assert_eq!((problem.code(), problem.is_retryable()), (error.code(), error.is_retryable()), "{error:?}");
-        assert_eq!(problem.detail(), error.to_string());
+
+        let detail = match &error {
+            Error::LimitExceeded(exceeded) => format!("{error}; {}", exceeded.limit.advice()),
+            _ => error.to_string(),
+        };
+        assert_eq!(problem.detail(), detail);
     }
 }
 
@@ -175,7 +180,8 @@ fn limit_error_reports_name_maximum_and_actual_value() {
 
     let expected = concat!(
         r#"{"type":"urn:kvd:problem:limit-exceeded","title":"Limit exceeded","status":413,"code":"limit-exceeded","#,
-        r#""retryable":false,"detail":"value_bytes_max is 3, but this request has 4 in item 0","request_id":"r1","#,
+        r#""retryable":false,"detail":"value_bytes_max is 3, but this request has 4 in item 0; "#,
+        r#"use a smaller value, or raise that limit","request_id":"r1","#,
         r##""limit_name":"value_bytes_max","limit":3,"actual":4,"errors":[{"pointer":"#/items/0"}]}"##,
     );
     assert_eq!(response_builder.command_error(&command, exceeded.into()).respond("r1").body(), expected);

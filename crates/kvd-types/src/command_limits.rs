@@ -135,6 +135,8 @@ mod tests {
 
         let error = check(vec![set(b"ab", b"123"), set(b"abc", b"")]).unwrap_err();
         assert_eq!(error.to_string(), "key_bytes_max is 2, but this request has 3 in item 1");
+        let unknown_size = LimitExceeded { actual: None, item: None, ..error };
+        assert_eq!(unknown_size.to_string(), "key_bytes_max is 2, but this request has more");
 
         let error = check(vec![set(b"ab", b"1234")]).unwrap_err();
         assert_eq!((error.limit, error.item), (Limit::ValueBytes, Some(0)));

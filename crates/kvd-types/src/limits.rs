@@ -188,6 +188,20 @@ impl Limit {
             Limit::ListItems => "list_items_max",
         }
     }
+
+    /// Returns what a user can do about a request that exceeds the limit.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Limit::KeyBytes => "use a shorter key",
+            Limit::ValueBytes => "use a smaller value, or raise that limit",
+            Limit::BatchItems => "send fewer items at once, or raise that limit",
+            Limit::TransactionOps => "use a smaller transaction, or raise that limit",
+            Limit::BatchBytes => "change or read less data at once, or raise that limit",
+            Limit::ReplyBytes => "read the data in parts, or raise that limit",
+            Limit::TransactionsBytes => "commit or abort an open transaction, or try again later",
+            Limit::ListItems => "request a smaller page",
+        }
+    }
 }
 
 /// The error returned when a request exceeds a limit.
@@ -209,9 +223,10 @@ impl std::error::Error for LimitExceeded {}
 impl fmt::Display for LimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is {}", self.limit.name(), self.max)?;
-        if let Some(actual) = self.actual {
-            let subject = if self.limit == Limit::ReplyBytes { "the reply" } else { "this request" };
-            write!(f, ", but {subject} has {actual}")?;
+        let subject = if self.limit == Limit::ReplyBytes { "the reply" } else { "this request" };
+        match self.actual {
+            Some(actual) => write!(f, ", but {subject} has {actual}")?,
+            None => write!(f, ", but {subject} has more")?,
         }
         if let Some(item) = self.item {
             write!(f, " in item {item}")?;

@@ -116,10 +116,12 @@ fn a_payload_cannot_expand_beyond_the_limits() {
     let client = &mut open(&server);
     assert_eq!(run(client, "RESTORE k 0 %", &compressed_list(9, 99_000)), ["OK"]);
 
+    let too_large = "(error) ERR the payload expands to more than 1000000 bytes, which exceeds limits.batch_bytes_max; raise \
+        that limit, or write the value in parts";
     for (payload, error) in [
         (compressed_list(1, 101_000), "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
-        (compressed_list(11, 99_000), "(error) ERR batch_bytes_max is 1000000"),
-        (compressed_list(1, 8_000_000), "(error) ERR batch_bytes_max is 1000000"),
+        (compressed_list(11, 99_000), too_large),
+        (compressed_list(1, 8_000_000), too_large),
     ] {
         assert_eq!(run(client, "RESTORE k 0 % REPLACE; LLEN k", &payload), [error, "(integer) 9"]);
     }

@@ -87,9 +87,16 @@ fn explicit_default_limits_apply_to_resp() {
     let server =
         Server::start_with(&["--set", "limits.batch_items_max=10000", "--set", "limits.transaction_ops_max=10000"]);
     let mut client = open(&server);
-    assert_eq!(set_all(&mut client), "(error) ERR batch_items_max is 10000, but this request has 12000");
+    assert_eq!(
+        set_all(&mut client),
+        "(error) ERR batch_items_max is 10000, but this request has 12000; send fewer items at once, or raise that limit"
+    );
     let refused = with_keys(&mut client, &["WATCH"]).to_string();
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 10000, but this request has 10001");
+    assert_eq!(
+        refused,
+        "(error) ERR transaction_ops_max is 10000, but this request has 10001; use a smaller transaction, \
+         or raise that limit"
+    );
 }
 
 #[test]
@@ -108,7 +115,10 @@ fn rest_keeps_its_default_limits() {
     // Each branch of the transaction is within the operation limit on its own.
     let ops = vec![r#"{"op":"get","key":"k"}"#; 6_000].join(",");
     let refused = ask("POST /v1/txn", &format!(r#"{{"ops":[{ops}],"else":[{ops}]}}"#));
-    assert_eq!(refused["detail"], "transaction_ops_max is 10000, but this request has 12000");
+    assert_eq!(
+        refused["detail"],
+        "transaction_ops_max is 10000, but this request has 12000; use a smaller transaction, or raise that limit"
+    );
 }
 
 #[test]

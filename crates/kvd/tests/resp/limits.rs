@@ -22,7 +22,7 @@ fn the_destination_of_a_move_is_bounded() {
         ["LMOVE list LONG LEFT LEFT", "RPOPLPUSH list LONG", "BLMOVE list LONG LEFT LEFT 0", "SMOVE set LONG m"]
     {
         let reply = connection.run_line(&command.replace("LONG", &"k".repeat(11)));
-        assert_eq!(reply, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
+        assert_eq!(reply, "(error) ERR key_bytes_max is 10, but this request has 11; use a shorter key", "{command}");
     }
 }
 
@@ -36,7 +36,7 @@ fn keys_values_and_batches_are_bounded() {
     assert_eq!(connection.run_line(&format!("SET {fits} 1")), "OK");
     for command in [format!("SET {over} 1"), format!("INCR {over}"), format!("COPY {fits} {over}")] {
         let refused = connection.run_line(&command);
-        assert_eq!(refused, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
+        assert_eq!(refused, "(error) ERR key_bytes_max is 10, but this request has 11; use a shorter key", "{command}");
     }
 
     // Longer keys can still be read and deleted, because they may have been stored under a higher limit.
@@ -50,7 +50,10 @@ fn keys_values_and_batches_are_bounded() {
     let pipeline = [resp_request(&["GET", &fits]), resp_request(&["INCR", &over]), resp_request(&["GET", &fits])];
     connection.send(&pipeline.concat());
     let replies: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
-    assert_eq!(replies, ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11", "\"1\""]);
+    assert_eq!(
+        replies,
+        ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11; use a shorter key", "\"1\""]
+    );
 
     assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(100))), "OK");
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -59,7 +62,10 @@ fn keys_values_and_batches_are_bounded() {
     assert_eq!(connection.run_line("STRLEN a"), "(integer) 100");
 
     let refused = connection.run_line("MSET a 1 b 2 c 3 d 4");
-    assert_eq!(refused, "(error) ERR batch_items_max is 3, but this request has 4");
+    assert_eq!(
+        refused,
+        "(error) ERR batch_items_max is 3, but this request has 4; send fewer items at once, or raise that limit"
+    );
     assert_eq!(connection.run_line("EXISTS b"), "(integer) 0");
     assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(101))), too_long);
 
@@ -81,12 +87,18 @@ fn oversized_transaction_is_rejected_entirely() {
     }
 
     let refused = connection.run_line("INCR n");
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
+    assert_eq!(
+        refused,
+        "(error) ERR transaction_ops_max is 3, but this request has 4; use a smaller transaction, or raise that limit"
+    );
     assert!(connection.run_line("EXEC").starts_with("(error) EXECABORT"));
     assert_eq!(connection.run_line("EXISTS n"), "(integer) 0");
 
     let refused = connection.run_line("WATCH a b c d");
-    assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
+    assert_eq!(
+        refused,
+        "(error) ERR transaction_ops_max is 3, but this request has 4; use a smaller transaction, or raise that limit"
+    );
 }
 
 #[test]

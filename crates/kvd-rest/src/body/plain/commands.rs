@@ -64,7 +64,7 @@ impl InvalidCommand {
         let reason = match &self.fault {
             Fault::NoName => format!("expected {COMMAND} (at #/{index})"),
             Fault::Argument(argument) => format!("expected {ARGUMENT} (at #/{index}/{argument})"),
-            Fault::Exceeded(exceeded) => format!("{exceeded} (at #/{index})"),
+            Fault::Exceeded(exceeded) => format!("{exceeded} (at #/{index}); {}", exceeded.limit.advice()),
         };
         format!("ERR {reason}; this command was not executed")
     }
