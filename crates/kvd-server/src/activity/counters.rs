@@ -99,10 +99,13 @@ impl WorkerCounters {
         self.http_errors.add(1);
     }
 
-    /// Counts a Redis error by the first word of its message, if that word looks like an error code.
+    /// Counts a Redis error by the first word of its message, if that word looks like an error code. Redis accepts any word,
+    /// but kvd accepts none with lower-case letters, because a script's message can start with data that INFO must not reveal.
     pub(super) fn count_resp_error(&self, message: &[u8]) {
         let word = message.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let is_code = (1..=CODE_BYTES_MAX).contains(&word.len()) && word.iter().all(u8::is_ascii_uppercase);
+        let is_code_byte = |byte: &u8| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'-' | b'.');
+        let starts_with_letter = word.first().is_some_and(u8::is_ascii_uppercase);
+        let is_code = starts_with_letter && word.len() <= CODE_BYTES_MAX && word.iter().all(is_code_byte);
         let code = if is_code { str::from_utf8(word).unwrap_or(OTHER_CODE) } else { OTHER_CODE };
 
         let mut errors = locked(&self.resp_errors);
@@ -160,6 +163,18 @@ impl Totals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn error_codes_can_have_digits_and_separators() {
+        let worker = WorkerCounters::default();
+        for message in ["JOB_NOT_FOUND 7", "E404 x", "APP.RATE-LIMIT", "4111 is not a card", "A:B x", "A#B x"] {
+            worker.count_resp_error(message.as_bytes());
+        }
+
+        let mut totals = Totals::default();
+        worker.add_to(&mut totals);
+        assert_eq!(Vec::from_iter(totals.resp_errors.keys()), ["APP.RATE-LIMIT", "E404", "ERR", "JOB_NOT_FOUND"]);
+    }
 
     #[test]
     fn error_codes_are_bounded_and_omit_the_message() {

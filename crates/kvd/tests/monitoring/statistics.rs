@@ -133,11 +133,12 @@ fn resetstat_resets_only_what_redis_clients_see() {
     for line in ["DEL large", "SET a x", "GET a", "GET a", "INCR a", "EXEC", "EVALSHA 0 0", "MULTI", "INCR a", "EXEC"] {
         connection.run_line(line);
     }
-    connection.command(&["EVAL", "redis.pcall('incr', 'a') return redis.error_reply('OWN error')", "0"]);
+    connection.command(&["EVAL", "redis.pcall('incr', 'a') return redis.error_reply('OWN_CODE error')", "0"]);
 
     let all = info(&mut connection, "all");
     assert!(all["cmdstat_get"].starts_with("calls=2,usec=") && all["latency_percentiles_usec_get"].starts_with("p50="));
-    let errors = ["errorstat_ERR", "errorstat_NOSCRIPT", "errorstat_OWN", "total_error_replies"].map(|name| &all[name]);
+    let errors =
+        ["errorstat_ERR", "errorstat_NOSCRIPT", "errorstat_OWN_CODE", "total_error_replies"].map(|name| &all[name]);
     assert_eq!(errors, ["count=3", "count=1", "count=1", "5"]);
     assert!(all["used_memory_peak"].parse::<u64>().unwrap() >= used);
     assert!(!info(&mut connection, "default").contains_key("cmdstat_get"));

@@ -71,7 +71,7 @@ fn check_calls(servers: &[Server]) {
     let client = &mut open(&servers[0]);
     let payload = dump(client);
     expect(client, "FUNCTION DELETE version", &["OK"]);
-    assert!(restore(client, &payload, "APPEND").contains("'counters' already exists"));
+    assert_eq!(restore(client, &payload, "APPEND"), "(error) ERR Library counters already exists");
     assert!(client.run_line("FCALL version 0").contains("not found"));
     expect(client, "FUNCTION FLUSH; FUNCTION LIST", &["OK", "[]"]);
     assert_eq!(restore(client, &payload, "APPEND"), "OK");

@@ -32,6 +32,12 @@ pub(super) async fn change(session: &mut Session<'_>, command: Function<'_>) -> 
     let store = own_store(session)?;
     let result = session.wait(async |session| apply(session, store, command).await).await;
     let names = result.map_err(|error| match error {
+        // Redis quotes the name of an existing library only for FUNCTION LOAD. A name cannot contain a quote.
+        LibraryError::Refused(text)
+            if matches!(command, Function::Restore { .. }) && text.ends_with("' already exists") =>
+        {
+            format!("ERR {}", text.replace('\'', "")).into()
+        }
         LibraryError::Refused(text) => format!("ERR {text}").into(),
         LibraryError::Store(error) => session.error(error),
     })?;
