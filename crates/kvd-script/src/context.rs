@@ -52,9 +52,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<Context> {
+    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>) -> mlua::Result<Context> {
         Ok(Context {
-            limits: Limits::new(lua, host, memory_bytes_max)?,
+            limits: Limits::new(lua, host)?,
             chunk: Cell::new(Chunk::Script),
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),

@@ -5,9 +5,12 @@
 //!
 //! Work is counted in steps of a few nanoseconds, and the clock is read after a fixed number of steps. Rust functions
 //! count their own steps. Lua code is interrupted by a hook. A single instruction can compare or copy an entire string,
-//! so the hook runs every few instructions and charges steps in proportion to the memory in use.
+//! so the hook runs every few instructions and charges steps in proportion to the memory in use. The memory that the state had
+//! before the run is mostly compiled code, so it counts less.
 //!
 //! # Memory
+//!
+//! The limit applies to the memory that a run adds to its state.
 //!
 //! Lua 5.1 does not collect garbage when an allocation fails, so the hook and the Rust functions collect it ahead of
 //! time.
@@ -27,14 +30,13 @@ use mlua::{Error, Function, Lua};
 use crate::fault::{Fault, Outcome};
 use crate::run::{Failure, Host};
 
-/// The largest memory limit at which a Lua state is tuned for short runs with precise deadlines. A state with a higher
-/// limit is tuned for throughput.
-pub(crate) const SMALL_STATE_BYTES_MAX: usize = 2 << 20;
+/// The largest memory limit of a brief run, which has a precise deadline. A run with a higher limit is tuned for throughput.
+pub(crate) const BRIEF_MEMORY_BYTES_MAX: usize = 2 << 20;
 const STEPS_BETWEEN_CHECKS: usize = 8192;
 /// The cost, in steps, of moving a value between Lua and Rust.
 const STEPS_PER_VALUE: usize = 64;
 /// The minimum amount of garbage that justifies a collection, unless memory is low.
-const GARBAGE_BYTES_MIN: usize = 128 << 10;
+pub(crate) const GARBAGE_BYTES_MIN: usize = 128 << 10;
 /// The maximum nesting depth of replies, JSON and MessagePack.
 pub(crate) const DEPTH_MAX: usize = 1000;
 /// The native stack limit: half of a typical thread stack. Lua itself nests at most 200 C calls, which use less than
@@ -47,8 +49,22 @@ pub(crate) const SLOT_BYTES: usize = 16;
 /// The maximum memory that Lua allocates to grow a stack to `RESULTS_MAX` values.
 const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * SLOT_BYTES;
 
-pub(crate) struct Limits {
+/// The limits of one run.
+pub(crate) struct RunLimits {
+    pub(crate) deadline: Instant,
+    pub(crate) stop: Option<Arc<AtomicBool>>,
     pub(crate) memory_bytes_max: usize,
+}
+
+/// Returns the interval of the hook. The garbage of that many instructions must fit in the memory limit.
+pub(crate) fn instructions_between_hooks(memory_bytes_max: usize) -> u32 {
+    if memory_bytes_max < BRIEF_MEMORY_BYTES_MAX { 4 } else { 8 }
+}
+
+pub(crate) struct Limits {
+    memory_bytes_max: Cell<usize>,
+    /// The memory of the state at the start of the run.
+    base_bytes: Cell<usize>,
     host: Rc<RefCell<dyn Host>>,
     deadline: Cell<Instant>,
     stop: RefCell<Option<Arc<AtomicBool>>>,
@@ -67,49 +83,71 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<Limits> {
+    pub(crate) fn new(lua: &Lua, host: Rc<RefCell<dyn Host>>) -> mlua::Result<Limits> {
         lua.gc_stop();
         let padding = ",nil".repeat(245);
         let collector = format!("local gc = collectgarbage return function() gc('collect'{padding}) end");
         Ok(Limits {
             collector: lua.load(collector).call(())?,
-            memory_bytes_max,
+            memory_bytes_max: Cell::new(usize::MAX),
+            base_bytes: Cell::new(0),
             host,
             deadline: Cell::new(Instant::now()),
             stop: RefCell::new(None),
             steps_left: Cell::new(usize::MAX),
-            collect_at_bytes: Cell::new(2 * GARBAGE_BYTES_MIN),
+            collect_at_bytes: Cell::new(usize::MAX),
             held_bytes: Cell::new(0),
             stack_start: Cell::new(0),
             abort_reason: RefCell::new(None),
         })
     }
 
-    pub(crate) fn start(&self, deadline: Instant, stop: Option<Arc<AtomicBool>>) {
-        self.deadline.set(deadline);
-        self.stop.replace(stop);
+    pub(crate) fn start(&self, lua: &Lua, limits: RunLimits) -> Outcome<()> {
+        self.deadline.set(limits.deadline);
+        self.stop.replace(limits.stop);
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
-        self.collect_at_bytes.set(self.collect_at_bytes.get().min(self.idle_bytes_max()));
         self.stack_start.set(stack_address());
+
+        let base_bytes = lua.used_memory();
+        self.base_bytes.set(base_bytes);
+        self.memory_bytes_max.set(limits.memory_bytes_max);
+        lua.set_memory_limit(self.state_bytes_max())?;
+
+        // A full collection of a large state would take longer than a brief run may.
+        if self.is_brief() && base_bytes > BRIEF_MEMORY_BYTES_MAX {
+            self.collect_at_bytes.set(usize::MAX);
+        } else {
+            self.schedule_collection(base_bytes);
+        }
+        Ok(())
+    }
+
+    fn is_brief(&self) -> bool {
+        self.memory_bytes_max() <= BRIEF_MEMORY_BYTES_MAX
+    }
+
+    pub(crate) fn memory_bytes_max(&self) -> usize {
+        self.memory_bytes_max.get()
+    }
+
+    /// Returns the memory that the whole state may have during the run.
+    pub(crate) fn state_bytes_max(&self) -> usize {
+        self.base_bytes.get().saturating_add(self.memory_bytes_max())
+    }
+
+    /// Returns the memory that the run has added to the state.
+    pub(crate) fn allocated_bytes(&self, lua: &Lua) -> usize {
+        lua.used_memory().saturating_sub(self.base_bytes.get())
     }
 
     pub(crate) fn extend_deadline(&self, duration: Duration) {
         self.deadline.set(self.deadline.get() + duration);
     }
 
-    /// Returns the maximum memory that a state may keep between runs, including garbage.
-    pub(crate) fn idle_bytes_max(&self) -> usize {
-        self.memory_bytes_max / 8 * 3
-    }
-
-    /// Returns the interval of the hook. The garbage of that many instructions must fit in the memory limit.
-    pub(crate) fn instructions_between_hooks(&self) -> u32 {
-        if self.memory_bytes_max < SMALL_STATE_BYTES_MAX { 4 } else { 8 }
-    }
-
     pub(crate) fn on_hook(&self, lua: &Lua) -> Outcome<()> {
         let used = lua.used_memory();
-        self.spend(used / 64)?;
+        let base = self.base_bytes.get().min(used);
+        self.spend((used - base) / 64 + base / 256)?;
         if used > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
 
@@ -127,7 +165,7 @@ impl Limits {
     /// Aborts the run because a Lua stack could not grow. mlua does not report whether slots or memory ran out, so this
     /// infers the cause.
     pub(crate) fn abort_for_stack(&self, lua: &Lua) -> Fault {
-        let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.memory_bytes_max;
+        let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.state_bytes_max();
         self.abort(if has_memory { Failure::Stack } else { Failure::Memory })
     }
 
@@ -143,10 +181,10 @@ impl Limits {
         self.spend(count * STEPS_PER_VALUE)
     }
 
-    /// Charges a command that the host has run. A state that is tuned for short runs checks the deadline after every
-    /// fourth command, because reading the clock is a noticeable part of a short command.
+    /// Charges a command that the host has run. A brief run checks the deadline after every fourth command, because reading the
+    /// clock is a noticeable part of a short command.
     pub(crate) fn spend_command(&self) -> Outcome<()> {
-        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX { self.spend(STEPS_BETWEEN_CHECKS / 4) } else { self.check() }
+        if self.is_brief() { self.spend(STEPS_BETWEEN_CHECKS / 4) } else { self.check() }
     }
 
     /// Fails if the run has been aborted, the stop flag is set, or the deadline has passed.
@@ -172,7 +210,7 @@ impl Limits {
 
     /// Checks the size of a Rust-side buffer against the memory limit, because Lua does not account for such buffers.
     pub(crate) fn allow_bytes(&self, bytes: usize) -> Outcome<()> {
-        if bytes.saturating_add(self.held_bytes.get()) > self.memory_bytes_max {
+        if bytes.saturating_add(self.held_bytes.get()) > self.memory_bytes_max() {
             Err(self.abort(Failure::Memory))
         } else {
             Ok(())
@@ -213,7 +251,7 @@ impl Limits {
 
         let result = allocate();
         if is_lifted {
-            lua.set_memory_limit(self.memory_bytes_max)?;
+            lua.set_memory_limit(self.state_bytes_max())?;
         }
         Ok(result?)
     }
@@ -221,7 +259,7 @@ impl Limits {
     /// Returns whether half of the memory is still free after allocating `bytes`.
     #[inline]
     pub(crate) fn has_headroom(&self, lua: &Lua, bytes: usize) -> bool {
-        lua.used_memory() + bytes <= self.memory_bytes_max / 2
+        lua.used_memory() + bytes <= self.base_bytes.get() + self.memory_bytes_max() / 2
     }
 
     /// Collects garbage if allocating `bytes` would cross the collection threshold.
@@ -249,10 +287,15 @@ impl Limits {
 
         // Unless the run was already aborted, a failed collection means that memory or stack ran out.
         collected.map_err(|_| self.abort(Failure::Memory))?;
-        let live = lua.used_memory();
-        let free = self.memory_bytes_max.saturating_sub(live);
-        self.collect_at_bytes.set(live + (free / 4).max(self.memory_bytes_max / 64).min(live.max(GARBAGE_BYTES_MIN)));
+        self.schedule_collection(lua.used_memory());
         self.check()
+    }
+
+    /// Sets the threshold of the next collection. The garbage may equal the live data, unless memory is low.
+    fn schedule_collection(&self, live_bytes: usize) {
+        let free_bytes = self.state_bytes_max().saturating_sub(live_bytes);
+        let garbage_bytes_max = (free_bytes / 4).max(self.memory_bytes_max() / 64);
+        self.collect_at_bytes.set(live_bytes + garbage_bytes_max.min(live_bytes.max(GARBAGE_BYTES_MIN)));
     }
 
     /// Returns whether recursion at `depth` exceeds the nesting limit or the native stack limit.

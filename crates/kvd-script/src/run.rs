@@ -1,5 +1,7 @@
 //! The inputs and failure modes of a script run.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -22,6 +24,33 @@ pub trait Host {
 
     /// Returns how much longer a run may continue, now that its deadline has passed. Zero ends the run.
     fn extra_time(&self) -> Duration;
+}
+
+/// The host of a Lua state, which has one only during a run.
+pub(crate) struct HostSlot(pub(crate) Option<Rc<RefCell<dyn Host>>>);
+
+impl HostSlot {
+    fn host(&self) -> &RefCell<dyn Host> {
+        self.0.as_ref().expect("a run has a host")
+    }
+}
+
+impl Host for HostSlot {
+    fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt> {
+        self.host().borrow_mut().call(arguments, is_resp3, reply)
+    }
+
+    fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String> {
+        self.host().borrow_mut().allows(arguments)
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.host().borrow_mut().log(level, text);
+    }
+
+    fn extra_time(&self) -> Duration {
+        self.host().borrow().extra_time()
+    }
 }
 
 /// The input and the limits of one run.

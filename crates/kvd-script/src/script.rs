@@ -1,6 +1,7 @@
 //! A script's source, digest and shebang flags. This module does not depend on Lua.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The SHA-1 hash of a script's source, which clients use to identify the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,7 +33,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// A script that can be shared between threads. Each interpreter compiles it separately.
+/// A script that can be shared between threads. Each Lua state compiles it separately.
 #[derive(Debug)]
 pub struct Script {
     digest: Digest,
@@ -40,6 +41,7 @@ pub struct Script {
     /// The offset of the Lua code. After a `#!` line it points at the newline, so that line numbers stay correct.
     code_start: usize,
     is_read_only: bool,
+    has_run: AtomicBool,
 }
 
 impl Script {
@@ -52,7 +54,13 @@ impl Script {
             code_start = memchr::memchr(b'\n', text).ok_or("ERR Invalid script shebang")?;
             is_read_only = forbids_writes(&String::from_utf8_lossy(&text[..code_start]))?;
         }
-        Ok(Script { digest: Digest::of(text), text: text.into(), code_start, is_read_only })
+        Ok(Script {
+            digest: Digest::of(text),
+            text: text.into(),
+            code_start,
+            is_read_only,
+            has_run: AtomicBool::new(false),
+        })
     }
 
     pub fn digest(&self) -> Digest {
@@ -66,6 +74,12 @@ impl Script {
     /// Returns whether the script has the `no-writes` flag, which the host must enforce.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
+    }
+
+    /// Records a run, and returns whether the script has run before.
+    pub(crate) fn note_run(&self) -> bool {
+        // Relaxed: the flag publishes no other data. The load keeps later runs from writing to shared memory.
+        self.has_run.load(Ordering::Relaxed) || self.has_run.swap(true, Ordering::Relaxed)
     }
 
     pub(crate) fn code(&self) -> &[u8] {

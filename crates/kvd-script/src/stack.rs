@@ -22,7 +22,7 @@ use std::ffi::{CStr, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
-use mlua::{Function, LightUserData, Lua, RegistryKey, Table, Value, WeakLua, ffi};
+use mlua::{Function, LightUserData, Lua, MultiValue, RegistryKey, Table, Value, WeakLua, ffi};
 
 use crate::context::Context;
 use crate::fault::{Fault, Outcome, fail};
@@ -35,6 +35,8 @@ const TABLE_BYTES: usize = 64;
 const NODE_BYTES: usize = 40;
 /// The largest hash part. Lua raises an error for a larger one.
 const NODES_MAX: usize = 1 << 26;
+/// The most upvalues that Lua allows a function.
+const UPVALUES_MAX: c_int = 60;
 
 /// The stack frame of one call. Its arguments are numbered from 1.
 pub(crate) struct Stack<'a> {
@@ -160,7 +162,7 @@ impl<'a> Stack<'a> {
 
     /// Aborts the run unless `bytes` more bytes fit in the memory limit.
     fn check_memory(&self, bytes: usize) -> Outcome<()> {
-        let fits = self.lua.used_memory().saturating_add(bytes) <= self.limits.memory_bytes_max;
+        let fits = self.lua.used_memory().saturating_add(bytes) <= self.limits.state_bytes_max();
         if fits { Ok(()) } else { Err(self.limits.abort(Failure::Memory)) }
     }
 
@@ -343,6 +345,23 @@ impl Native {
             Err(panic) => self.failure.set(Some(Err(panic))),
         }
         None
+    }
+}
+
+/// Returns the upvalues of a Lua function. Those of a C function are omitted, because scripts cannot change them.
+pub(crate) fn upvalues(lua: &Lua, function: &Function) -> mlua::Result<MultiValue> {
+    // SAFETY: mlua protects the closure, which owns nothing. The function is its only argument, and each slot is reserved.
+    unsafe {
+        lua.exec_raw(function, |state| {
+            if ffi::lua_iscfunction(state, 1) == 0 {
+                ffi::luaL_checkstack(state, UPVALUES_MAX, c"too many upvalues".as_ptr());
+                let mut number = 1;
+                while !ffi::lua_getupvalue(state, 1, number).is_null() {
+                    number += 1;
+                }
+            }
+            ffi::lua_remove(state, 1);
+        })
     }
 }
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use kvd_rest::functions::LIBRARIES_BYTES_MAX;
-use kvd_script::{Digest, Failure, Halt, Host, Interpreter, Registration, library_name};
+use kvd_script::{Digest, Failure, Halt, Host, Interpreter, Pool, Registration, library_name};
 use kvd_store::{
     Function, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store, change_libraries,
 };
@@ -70,7 +70,9 @@ fn compile_all(sources: Vec<Vec<u8>>, time_max: Duration) -> Result<Vec<Library>
 
 fn compile(source: Vec<u8>, deadline: Instant) -> Result<Library, String> {
     let name = library_name(&source)?;
-    let mut interpreter = Interpreter::new(Rc::new(RefCell::new(LoadingHost::default())), MEMORY_BYTES_MAX);
+    let host = Rc::new(RefCell::new(LoadingHost::default()));
+    // The library may still be rejected, so its compiled code is not kept.
+    let mut interpreter = Interpreter::new(host, MEMORY_BYTES_MAX, &Pool::new(|| 0));
     let registrations = interpreter.inspect(&source, deadline).map_err(|failure| match failure {
         Failure::Error(text) => text.strip_prefix("ERR ").unwrap_or(&text).to_owned(),
         Failure::Time | Failure::Stopped | Failure::Halted => {

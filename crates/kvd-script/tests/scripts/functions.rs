@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use kvd_script::Failure;
 
-use crate::rig::{Harness, SMALL, bulk};
+use crate::rig::{Harness, LARGE, SMALL, bulk};
 
 fn library(body: &str) -> String {
     format!("#!lua name=l\nlocal kept = {{}} redis.register_function('f', function(keys, arguments) {body} end)")
@@ -51,4 +51,35 @@ fn loading_is_limited_in_time_and_memory() {
 
     assert_eq!(inspect("while true do end", Duration::from_millis(10)), Err(Failure::Time));
     assert_eq!(inspect(many, Duration::from_secs(600)), Err(Failure::Memory));
+}
+
+#[test]
+fn an_interrupted_call_loads_the_library_again_only_if_it_has_changed_a_variable() {
+    let variables = "local number, text, nested, other = 1, 'a', {list = {1, 2}, [{}] = true}, redis.log
+        local function change() number = 2 end
+        redis.log(0, 'loading')";
+    for (body, is_changed) in [
+        ("", false),
+        ("local copy = {number, text, nested.list, other, change}", false),
+        ("number = 1.5", true),
+        ("change()", true),
+        ("text = 'b'", true),
+        ("other = nil", true),
+        ("other = function() end", true),
+        ("other = coroutine.create(change)", true),
+        ("nested.list[2] = 3", true),
+        ("table.insert(nested.list, 3)", true),
+        ("nested.list = nil", true),
+        ("setmetatable(nested.list, {})", true),
+        ("for key, value in pairs(nested) do if value == true then key.x = 1 end end", true),
+        ("for i = 1, 10000 do nested[i] = {} end", true),
+    ] {
+        let function = format!("function(_, arguments) {body} redis.call(arguments[1]) end");
+        let source = format!("#!lua name=l\n{variables} redis.register_function('f', {function})");
+        let mut harness = Harness::new(LARGE);
+        assert_eq!(harness.call(&source, &[b"halt"]), Err(Failure::Halted), "{body}");
+
+        harness.call(&source, &[b"ping"]).unwrap();
+        assert_eq!(harness.host.borrow().seen.contains(&"log 0 loading".to_owned()), is_changed, "{body}");
+    }
 }

@@ -39,12 +39,7 @@ fn scripts_cannot_catch_termination() {
             let script = format!("local function f() {body} end {catcher} redis.call('ping')");
             assert_eq!(harness.run(&script, &[]), Err(failure.clone()), "{script}");
             assert!(!harness.host.borrow().seen.concat().contains("ping"), "{script}");
-            assert_eq!(
-                harness.interpreter.memory_bytes() == 0,
-                failure == Failure::Memory,
-                "only a memory failure \
-                 drops the Lua state"
-            );
+            assert!(harness.pool.bytes() < SMALL, "the garbage of the run is freed: {script}");
 
             harness.time = default_time;
             assert_eq!(harness.show("return 1"), ":1");
@@ -138,12 +133,12 @@ fn garbage_does_not_count_toward_memory_limit() {
 }
 
 #[test]
-fn compiled_script_cache_is_bounded() {
+fn scripts_that_are_not_run_again_do_not_fill_the_pool() {
     let mut harness = Harness::new(SMALL);
     for number in 0..2000 {
         let script = Script::new(format!("return '{number:01000}'").as_bytes()).unwrap();
         assert_eq!(harness.interpreter.compile(&script), Ok(()));
-        assert!(harness.interpreter.memory_bytes() < SMALL / 2);
+        assert!(harness.pool.bytes() < SMALL);
     }
 }
 

@@ -4,6 +4,7 @@ mod answers;
 mod functions;
 mod fuzz;
 mod limits;
+mod pool;
 mod rig;
 mod sandbox;
 mod stack;

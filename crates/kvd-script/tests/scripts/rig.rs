@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_script::{Callee, Digest, Failure, Halt, Host, Interpreter, Run, Script};
+use kvd_script::{Callee, Digest, Failure, Halt, Host, Interpreter, Pool, Run, Script};
 
 pub(crate) const SMALL: usize = 1 << 20;
 pub(crate) const LARGE: usize = 16 << 20;
+pub(crate) const POOL_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(crate) struct Recorder {
@@ -57,6 +58,7 @@ impl Host for Recorder {
 
 pub(crate) struct Harness {
     pub(crate) interpreter: Interpreter,
+    pub(crate) pool: Arc<Pool>,
     pub(crate) host: Rc<RefCell<Recorder>>,
     pub(crate) time: Duration,
     pub(crate) is_resp3: bool,
@@ -66,10 +68,15 @@ pub(crate) struct Harness {
 
 impl Harness {
     pub(crate) fn new(memory_bytes_max: usize) -> Harness {
+        Harness::with_pool(memory_bytes_max, &Pool::new(|| POOL_BYTES))
+    }
+
+    pub(crate) fn with_pool(memory_bytes_max: usize, pool: &Arc<Pool>) -> Harness {
         let host = Rc::new(RefCell::new(Recorder::default()));
-        let interpreter = Interpreter::new(host.clone(), memory_bytes_max);
+        let interpreter = Interpreter::new(host.clone(), memory_bytes_max, pool);
         Harness {
             interpreter,
+            pool: Arc::clone(pool),
             host,
             time: Duration::from_secs(600),
             is_resp3: false,
@@ -79,8 +86,11 @@ impl Harness {
     }
 
     pub(crate) fn run(&mut self, text: impl AsRef<[u8]>, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
-        let script = Script::new(text.as_ref()).map_err(Failure::Error)?;
-        self.execute(arguments, |interpreter, run, reply| interpreter.run(&script, run, reply))
+        self.run_script(&Script::new(text.as_ref()).map_err(Failure::Error)?, arguments)
+    }
+
+    pub(crate) fn run_script(&mut self, script: &Script, arguments: &[&[u8]]) -> Result<Vec<u8>, Failure> {
+        self.execute(arguments, |interpreter, run, reply| interpreter.run(script, run, reply))
     }
 
     /// Calls the first function that a library registers.

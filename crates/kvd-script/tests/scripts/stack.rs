@@ -32,7 +32,7 @@ fn memory_can_run_out_anywhere_in_a_reply() {
             assert_eq!(harness.run(&script, &[&reply]), Err(Failure::Memory), "{call} {limit}");
 
             drop(harness.interpreter);
-            assert_eq!(Rc::strong_count(&harness.host), 1, "the Lua state was freed");
+            assert_eq!(Rc::strong_count(&harness.host), 1, "the idle Lua state has no host");
         }
     }
 }

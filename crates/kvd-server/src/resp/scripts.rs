@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kvd_resp::parse::{Request, Requests};
-use kvd_script::{Digest, Script};
+use kvd_script::{Digest, Pool, Script};
 use kvd_store::locked;
 
 /// The capacity of the script cache, in bytes.
@@ -23,8 +23,9 @@ const OVERHEAD_BYTES: usize = 256;
 const RECENT_MAX: usize = 8;
 
 /// The script cache shared by all threads.
-#[derive(Default)]
 pub(crate) struct Scripts {
+    /// The compiled code of the scripts and of the function libraries.
+    pub(crate) compiled: Arc<Pool>,
     entries: Mutex<Entries>,
     /// A generation counter that increases when scripts are removed, which invalidates the per-thread caches.
     generation: AtomicU64,
@@ -91,6 +92,10 @@ pub(crate) fn digest<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
 }
 
 impl Scripts {
+    pub(crate) fn new(compiled: Arc<Pool>) -> Scripts {
+        Scripts { compiled, entries: Mutex::default(), generation: AtomicU64::new(0) }
+    }
+
     /// Returns the source of each cached script that these requests refer to, for a node that lacks it.
     pub(crate) fn texts(&self, requests: &Requests) -> impl Iterator<Item = Vec<u8>> {
         let digests: BTreeSet<_> = requests.iter().filter_map(|request| digest(&request)).collect();
@@ -161,6 +166,7 @@ impl Scripts {
     pub(crate) fn flush(&self) {
         *locked(&self.entries) = Entries::default();
         self.generation.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
+        self.compiled.clear();
     }
 }
 
@@ -203,7 +209,7 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_evicts_oldest_eval_scripts_first() {
-        let scripts = Scripts::default();
+        let scripts = Scripts::new(Pool::new(|| 0));
         let mut cache = Cache::default();
 
         let digests: Vec<Digest> = (0..20)
@@ -220,7 +226,7 @@ mod tests {
 
     #[test]
     fn script_is_found_by_its_source_until_it_is_flushed() {
-        let scripts = Scripts::default();
+        let scripts = Scripts::new(Pool::new(|| 0));
         let mut cache = Cache::default();
         let texts: Vec<_> = (0..=RECENT_MAX).map(|n| format!("return {n}").into_bytes()).collect();
         for text in &texts {

@@ -4,11 +4,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
+use kvd_script::Pool;
 use kvd_store::{Partition, ScriptCommand, locked};
 use kvd_types::{Partitions, Revision};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::clients::Clients;
+use super::jobs::memory::code_bytes_max;
 use super::monitor::Monitors;
 use super::scripts::Scripts;
 use super::shared_cores::SharedCores;
@@ -38,12 +40,13 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(server: &Arc<ServerState>) -> Shared {
+        let for_pool = Arc::clone(server);
         Shared {
             server: Arc::clone(server),
             clients: Clients::new(&server.channels),
             monitors: Monitors::default(),
             baseline: Baseline::default(),
-            scripts: Scripts::default(),
+            scripts: Scripts::new(Pool::new(move || code_bytes_max(&for_pool))),
             long_jobs: LongJobs::default(),
             long_commands: Semaphore::new(RUNS_MAX),
             feed: Mutex::default(),

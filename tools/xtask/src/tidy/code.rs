@@ -36,6 +36,10 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-platform/src/posix.rs", "calls POSIX functions that have no safe wrapper"),
     ("crates/kvd-platform/src/processor.rs", "issues prefetch instructions"),
     ("crates/kvd-script/src/stack.rs", "passes values on Lua's stack, because mlua's handles are slow"),
+    (
+        "crates/kvd-script/src/state.rs",
+        "moves idle Lua states between threads, without the locks of mlua's `send` feature",
+    ),
     ("crates/kvd-tree/src/slots.rs", "copies of a branch share one counted reference to each child"),
 ];
 

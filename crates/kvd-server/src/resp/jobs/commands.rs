@@ -182,11 +182,6 @@ impl Context {
         self.client.questions = None;
     }
 
-    /// Frees the buffers that runs reuse.
-    pub(crate) fn release_buffers(&mut self) {
-        (self.call, self.messages) = Default::default();
-    }
-
     /// Claims the memory for a result that the job copies into its response. Fails if the budget is exhausted.
     #[inline]
     pub(crate) fn reserve_copies(&self, bytes: usize) -> Result<(), Stop> {

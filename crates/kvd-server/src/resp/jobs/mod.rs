@@ -2,12 +2,14 @@
 //! that contain such commands or scans.
 //!
 //! They run as jobs in optimistic transactions, so a run that does not commit has no effect and can be repeated. A job
-//! starts on the worker thread, and moves to a blocking thread if it takes too long. If it keeps conflicting, it first takes
-//! the lanes of its keys, and then makes a [last attempt](kvd_engine::LastAttempt). Each conflict restarts its time limit.
+//! starts on the worker thread, and moves to a blocking thread if it takes too long, or if the recent calls of its script did. If
+//! it keeps conflicting, it first takes the lanes of its keys, and then makes a [last attempt](kvd_engine::LastAttempt). Each
+//! conflict restarts its time limit.
 
 pub(super) mod commands;
 mod deadline;
-mod memory;
+mod history;
+pub(super) mod memory;
 mod permits;
 pub(super) mod runner;
 mod threads;

@@ -1,7 +1,7 @@
 //! Runs a job, which is a group of requests, once in an optimistic transaction. A failing script rolls back only its
 //! own writes. This code does not use the session, so it can run on any thread.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -15,10 +15,10 @@ use kvd_rest::authorization::ClientCredentials;
 use kvd_script::{Callee, Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{Optimistic, Principal, SMALL_BYTES};
 use kvd_types::Error;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::commands::{Context, plan};
+use super::history::{CodeId, History};
 use super::memory::LuaMemory;
 use super::types::{ClientContext, Job, JobResult, Stop};
 use crate::resp::scripts::{Cache, CachedScript, Handle, check_size};
@@ -28,24 +28,8 @@ use crate::state::ServerState;
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long. A quarter
-/// of it can hold compiled scripts.
+/// The memory that a script may allocate on a worker thread, in bytes. It is small enough that no single instruction can take long.
 const BRIEF_MEMORY_BYTES: usize = 2 << 20;
-
-/// The size of the largest script that runs on a worker thread. A larger one would use up its time or memory there by compiling.
-const BRIEF_SCRIPT_BYTES_MAX: usize = 64 << 10;
-
-/// The most Lua memory that a blocking thread keeps for its next job.
-const KEPT_MEMORY_BYTES_MAX: usize = 1 << 20;
-
-/// Limits the blocking threads that keep an interpreter. No client is charged for those, and the pool can have hundreds of
-/// threads.
-static KEPT_PERMITS: Semaphore = Semaphore::const_new(4);
-
-thread_local! {
-    /// The runner of this blocking thread's previous job. It saves creating a Lua state and compiling the script again.
-    static KEPT: Cell<Option<(Runner, SemaphorePermit<'static>)>> = const { Cell::new(None) };
-}
 
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
     use at most 7900 values in one call";
@@ -69,6 +53,7 @@ pub(crate) struct Runner {
     /// The Lua interpreter, which is created when the first script runs.
     interpreter: Option<Interpreter>,
     scripts: Cache,
+    history: History,
     /// A reusable buffer for the next job's responses.
     output: Output,
     /// A reusable buffer for a script's response.
@@ -83,36 +68,18 @@ impl Runner {
             context: Rc::new(RefCell::new(Context::new(shared))),
             interpreter: None,
             scripts: Cache::default(),
+            history: History::default(),
             output: Output::default(),
             reply: Vec::new(),
         }
     }
 
-    /// Calls `run` with a runner for the current blocking thread. `stop` is the job's cancellation flag.
-    pub(crate) fn on_blocking_thread<R>(
-        shared: &Arc<Shared>,
-        stop: Arc<AtomicBool>,
-        lua_memory: LuaMemory,
-        run: impl FnOnce(&mut Runner) -> R,
-    ) -> R {
-        // An interpreter keeps the memory limit with which it was created.
-        let has_same_limit = |runner: &Runner| runner.context.borrow().limit.lua_memory == Some(lua_memory);
-        let kept = KEPT.take().map(|(runner, _permit)| runner);
-        let kept = kept.filter(|runner| Arc::ptr_eq(&runner.shared, shared) && has_same_limit(runner));
-        let mut runner = kept.unwrap_or_else(|| Runner::new(shared));
+    /// Creates a runner for one job on a blocking thread. `stop` is the job's cancellation flag.
+    pub(crate) fn for_long_job(shared: &Arc<Shared>, stop: Arc<AtomicBool>, lua_memory: LuaMemory) -> Runner {
+        let runner = Runner::new(shared);
         runner.context.borrow_mut().limit.stop = Some(stop);
         runner.context.borrow_mut().limit.lua_memory = Some(lua_memory);
-        let result = run(&mut runner);
-
-        if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX)
-            && let Ok(permit) = KEPT_PERMITS.try_acquire()
-        {
-            // Only the interpreter is kept, because the buffers and cached scripts can be large.
-            runner.context.borrow_mut().release_buffers();
-            let runner = Runner { scripts: Cache::default(), output: Output::default(), reply: Vec::new(), ..runner };
-            KEPT.set(Some((runner, permit)));
-        }
-        result
+        runner
     }
 
     /// Keeps an empty output buffer for the next job, unless it is too large.
@@ -135,6 +102,8 @@ impl Runner {
         let result = self.try_run(job, client, may_commit);
         let mut context = self.context.borrow_mut();
         context.end();
+
+        self.history.end_run(&result);
         (context.transaction.0.take().expect("a run has a transaction"), result)
     }
 
@@ -258,7 +227,7 @@ impl Runner {
     fn interpreter(&mut self) -> &mut Interpreter {
         self.interpreter.get_or_insert_with(|| {
             let bytes_max = self.context.borrow().limit.lua_memory.map_or(BRIEF_MEMORY_BYTES, LuaMemory::bytes);
-            Interpreter::new(self.context.clone(), bytes_max)
+            Interpreter::new(self.context.clone(), bytes_max, &self.shared.scripts.compiled)
         })
     }
 
@@ -331,11 +300,11 @@ impl Runner {
         eval: &Eval<'_>,
         output: &mut Output,
     ) -> Result<(), Failure> {
-        let source = match code {
-            Code::Script(script) => script.text(),
-            Code::Function(callee) => callee.source,
+        let code_id = match code {
+            Code::Script(script) => CodeId { digest: script.digest(), function: 0 },
+            Code::Function(callee) => CodeId { digest: callee.digest, function: callee.index },
         };
-        if source.len() > BRIEF_SCRIPT_BYTES_MAX && self.context.borrow().limit.scope() == Scope::Brief {
+        if self.history.start_call(code_id, || self.shared.long_jobs.has_capacity()) == Scope::Long {
             return Err(Failure::Time);
         }
 

@@ -120,24 +120,23 @@ pub(crate) async fn run(
                 *locked(&handle.0) = attempt;
             }
 
-            Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), lua_memory, |runner| {
-                loop {
-                    let mut has_claimed = false;
-                    let may_commit = |_| {
-                        has_claimed = on_thread.claim();
-                        has_claimed
-                    };
-                    let result;
-                    (transaction, result) = runner.run(transaction, &job, client.clone(), may_commit);
+            let mut runner = Runner::for_long_job(&shared, Arc::clone(&on_thread.0), lua_memory);
+            loop {
+                let mut has_claimed = false;
+                let may_commit = |_| {
+                    has_claimed = on_thread.claim();
+                    has_claimed
+                };
+                let result;
+                (transaction, result) = runner.run(transaction, &job, client.clone(), may_commit);
 
-                    // A cache can evict one of the job's keys for the job's own commit. The next run then finds that memory free.
-                    let has_conflicted = has_claimed && result.as_ref().is_err_and(Stop::is_conflict);
-                    if !has_conflicted || !last_attempt.as_ref().is_some_and(SharedAttempt::is_running) {
-                        return result;
-                    }
-                    on_thread.withdraw();
+                // A cache can evict one of the job's keys for the job's own commit. The next run then finds that memory free.
+                let has_conflicted = has_claimed && result.as_ref().is_err_and(Stop::is_conflict);
+                if !has_conflicted || !last_attempt.as_ref().is_some_and(SharedAttempt::is_running) {
+                    return result;
                 }
-            })
+                on_thread.withdraw();
+            }
         });
         running.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
     });
