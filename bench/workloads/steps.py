@@ -264,12 +264,12 @@ DATA_STEPS = [
     Step("multi", "MULTI with {} INCRs", (2_000, 2_100), transaction),
     Step("hincrby", "HINCRBY among {} fields", (40, 50, 128, 129), hincrby),
     Step("hset", "HSET of {} B", (3_900, 4_100, 250_000, 270_000), hset),
-    Step("hget", "HGET of {} B", (250_000, 270_000), hget),
+    Step("hget", "HGET of {} B", (250_000, 270_000, 1_000_000, 1_100_000), hget),
     Step("lrange", "LRANGE of {} short elements", (4_000, 4_200), lrange),
-    Step("lrem", "INCR and LREM among {} elements", (250, 270), pipelined_lrem),
+    Step("lrem", "INCR and LREM among {} elements", (250, 270, 4_000, 4_200), pipelined_lrem),
     Step("lrange-bytes", "LRANGE of {} elements of 1 KB", (250, 270, 1_000, 1_100), long_lrange),
     Step("smembers", "SMEMBERS of {} members", (3_700, 4_200), smembers),
-    Step("lpos", "LPOS of the last of {} elements", (4_000, 4_200), lpos),
+    Step("lpos", "LPOS of the last of {} elements", (4_000, 4_200, 60_000, 70_000), lpos),
     Step("rpush", "RPUSH and LTRIM of {} elements", (4_000, 4_200), push_and_trim),
 ]
 

@@ -12,7 +12,7 @@ use crate::arguments::integer;
 pub(crate) type WriteValue = fn(&mut Answer, &[u8]);
 
 /// The number of bytes that count as one more member in [`Operands::charge`].
-const BYTES_PER_MEMBER: usize = 256;
+pub(crate) const BYTES_PER_MEMBER: usize = 256;
 
 /// The size up to which Redis keeps a set of integers in ascending order, by default.
 const ORDERED_INTEGERS_MAX: usize = 512;

@@ -56,7 +56,8 @@ pub use limits::{
     URL_BYTES_MAX,
 };
 pub use operation::{
-    Call, CountMemo, Environment, Lookup, Operands, Operation, OperationFn, OperationKey, Outcome, Properties,
+    BRIEF_ANSWER_BYTES_MAX, Call, CountMemo, Environment, Lookup, Operands, Operation, OperationFn, OperationKey,
+    Outcome, Properties,
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use read_only::ReadOnly;

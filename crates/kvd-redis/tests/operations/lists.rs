@@ -51,7 +51,13 @@ fn only_commands_that_visit_many_elements_are_long() {
     assert_eq!(store.take_events(), ["a rpush", "a lrem", "a lset", "a ltrim"]);
     assert_eq!(store.long_operations, 0);
 
+    // A comparison costs much less than a visit.
     store.expect(&[("LPOS a x", ":200")]);
+    assert_eq!(store.long_operations, 0);
+
+    store.expect(&[(&format!("RPUSH b {}last", "other ".repeat(5_000)), ":5001")]);
+    store.long_operations = 0;
+    store.expect(&[("LPOS b last", ":5000")]);
     assert_eq!(store.long_operations, 1);
 }
 

@@ -8,9 +8,9 @@ use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Commands, TransactionEncoder};
 use kvd_resp::encode::Output;
 use kvd_resp::error::refusal;
-use kvd_store::blocking::{self, LONG_WORK_BYTES};
+use kvd_store::blocking;
 use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store, claims};
-use kvd_types::{Answer, Command, Error, Key, Now, OnFailure, Reply, Transaction};
+use kvd_types::{Answer, BRIEF_ANSWER_BYTES_MAX, Command, Error, Key, Now, OnFailure, Reply, Transaction};
 
 use super::long_run::LongRun;
 use super::session::Session;
@@ -100,7 +100,7 @@ async fn count_existing(session: &mut Session<'_>, keys: Vec<Key<'static>>) {
 
 /// Writes the result of an operation. A large result is encoded on a blocking thread, piece by piece.
 pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
-    if answer.size() < LONG_WORK_BYTES {
+    if answer.size() <= BRIEF_ANSWER_BYTES_MAX {
         return session.output.answer(&answer);
     }
 

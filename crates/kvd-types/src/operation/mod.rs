@@ -12,8 +12,9 @@ use std::fmt;
 pub use self::operands::{CountMemo, Environment, Lookup, Operands, Outcome};
 use crate::{Answer, Deferral, Error, Key, Kind, Limits, scratch};
 
-/// The size of the largest answer that is built on a thread that serves other clients.
-const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
+/// The size of the largest answer that is built or encoded on a thread that serves other clients. Copying less takes no
+/// longer than moving to another thread.
+pub const BRIEF_ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// An upper estimate of the memory that a member needs in a collection and in the edits, apart from its bytes.
 const MEMBER_OVERHEAD_BYTES: usize = 16;

@@ -4,7 +4,12 @@ use kvd_types::collections::{Contents, Direction};
 use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{SYNTAX, at_least, invalid, is, signed_count};
-use crate::members::charge_member;
+use crate::members::BYTES_PER_MEMBER;
+
+/// The number of comparisons that take as long as visiting one member, apart from their bytes.
+const COMPARISONS_PER_MEMBER: usize = 16;
+/// The number of elements that a search compares before it counts as a search of the whole list.
+const FREE_COMPARISONS: usize = 4096;
 
 struct Search {
     direction: Direction,
@@ -23,8 +28,20 @@ impl Search {
     fn run(&self, operands: &Operands, list: &Contents, wanted: &[u8]) -> Result<Vec<usize>, Error> {
         let mut found = Vec::new();
         let mut skipped = 0;
+        let mut compared_bytes = 0;
         for (step, element) in list.elements(0..list.len(), self.direction).take(self.compared_max).enumerate() {
-            charge_member(operands, if element.len() == wanted.len() { wanted.len() } else { 0 })?;
+            if step == FREE_COMPARISONS {
+                // Charge the rest at once, so that a search that is too long for a worker does not run twice.
+                operands.charge(list.len().min(self.compared_max) / COMPARISONS_PER_MEMBER)?;
+            }
+            if element.len() != wanted.len() {
+                continue;
+            }
+
+            compared_bytes += wanted.len();
+            if compared_bytes >= BYTES_PER_MEMBER {
+                operands.charge(std::mem::take(&mut compared_bytes) / BYTES_PER_MEMBER)?;
+            }
             if element != wanted {
                 continue;
             }
@@ -33,6 +50,7 @@ impl Search {
                 continue;
             }
 
+            operands.charge(1)?;
             found.push(if self.direction == Direction::Forward { step } else { list.len() - 1 - step });
             if found.len() == self.found_max {
                 break;
