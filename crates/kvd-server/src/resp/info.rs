@@ -194,6 +194,9 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("used_memory_dataset", dataset);
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", 100.0 * dataset as f64 / used.max(1) as f64));
 
+    let lua_bytes = source.shared.scripts.compiled.bytes() as u64;
+    lines.field("used_memory_lua", lua_bytes);
+    lines.field("used_memory_lua_human", human(lua_bytes));
     lines.field("number_of_cached_scripts", source.shared.scripts.count());
     if let Some(catalog) = source.server.backend.get().map(|backend| backend.libraries().current()) {
         lines.field("number_of_functions", catalog.function_count());

@@ -11,6 +11,7 @@ mod expiry;
 mod functions;
 mod hostile;
 mod large;
+mod large_scripts;
 mod leader_changes;
 mod limits;
 mod loading;
