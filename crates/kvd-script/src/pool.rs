@@ -1,8 +1,8 @@
 //! Keeps the idle Lua states of all threads, within one limit in bytes.
 //!
 //! A state holds the compiled code of one large script or of several small ones. A run takes a state from a *shelf*, and returns
-//! it afterwards. Each worker has a shelf of its own, so its runs use no shared memory. Long runs use the common shelf, from which
-//! the workers also take the code that is too large for them to compile.
+//! it afterwards. Each worker has a shelf of its own, so its runs use no shared memory. Long runs use the common shelf, from
+//! which the workers also take the code that is too large for them to compile.
 //!
 //! A thread locks one shelf at a time, and never while it runs a script or frees a state. Any thread can therefore evict any idle
 //! state.

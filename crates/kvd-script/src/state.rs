@@ -1,7 +1,7 @@
 //! A Lua state, which compiles and runs scripts and functions.
 //!
-//! The code that a state has compiled does not count towards the memory limit of a run, and does not make a run slower. Garbage is
-//! collected incrementally between the runs, so that the pauses do not grow with the code either.
+//! The code that a state has compiled does not count towards the memory limit of a run, and does not make a run slower. Garbage
+//! is collected incrementally between the runs, so that the pauses do not grow with the code either.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -102,8 +102,8 @@ pub(crate) struct State {
 }
 
 // SAFETY: neither Lua nor mlua ties a state to a thread. They are not `Send` because of their `Rc`s, and so is this type. All
-// clones of those `Rc`s, including mlua's handles, are owned by the state, and its methods return none. The only `Rc` from outside
-// is the host, which `execute` removes before it returns. If a run panics, its caller drops the state on the same thread.
+// clones of those `Rc`s, including mlua's handles, are owned by the state, and its methods return none. The only `Rc` from
+// outside is the host, which `execute` removes before it returns. If a run panics, its caller drops the state on the same thread.
 unsafe impl Send for State {}
 
 impl State {
@@ -418,8 +418,8 @@ impl State {
         !self.is_damaged && (!self.is_collecting || self.advance_collection().unwrap_or(false))
     }
 
-    /// Continues the collection, twice as fast as Lua would for the allocations of the last run. Returns false if the variables of
-    /// libraries keep too much memory.
+    /// Continues the collection, twice as fast as Lua would for the allocations of the last run. Returns false if the variables
+    /// of libraries keep too much memory.
     fn advance_collection(&mut self) -> mlua::Result<bool> {
         let allocated_bytes = self.context.limits.allocated_bytes(&self.lua);
         let steps = COLLECTION_STEPS_MIN.max(2 * allocated_bytes / COLLECTION_STEP_BYTES);

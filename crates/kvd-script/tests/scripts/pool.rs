@@ -162,7 +162,8 @@ fn a_library_that_loads_slowly_is_loaded_by_a_long_run_for_the_worker() {
     let mut worker = Harness::new(BRIEF);
     worker.time = Duration::ZERO;
     let source = format!(
-        "#!lua name=l\n{} local sum = 0 for i = 1, 1e6 do sum = sum + 1 end redis.register_function('f', function() return sum end)",
+        "#!lua name=l\n{} local sum = 0 for i = 1, 1e6 do sum = sum + 1 end
+         redis.register_function('f', function() return sum end)",
         padding(0, 10_000)
     );
     assert_eq!(worker.call(&source, &[]), Err(Failure::Time));

@@ -10,6 +10,8 @@ use kvd_resp::parse::{Request, Requests};
 use kvd_script::{Digest, Pool, Script};
 use kvd_store::locked;
 
+use crate::state::ServerState;
+
 /// The capacity of the script cache, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -21,6 +23,17 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// The number of scripts that a thread can find by their source without computing its SHA-1.
 const RECENT_MAX: usize = 8;
+
+/// The memory for compiled code is `memory.max` divided by this number, within the following limits.
+const CODE_MEMORY_SHARE: u64 = 32;
+const CODE_BYTES_MIN: u64 = 8 << 20;
+const CODE_BYTES_MAX: u64 = 256 << 20;
+
+/// Returns the memory in which all threads together keep compiled scripts and libraries.
+pub(crate) fn code_bytes_max(server: &ServerState) -> usize {
+    let memory_bytes_max = server.memory_settings().current().bytes_max();
+    (memory_bytes_max / CODE_MEMORY_SHARE).clamp(CODE_BYTES_MIN, CODE_BYTES_MAX) as usize
+}
 
 /// The script cache shared by all threads.
 pub(crate) struct Scripts {

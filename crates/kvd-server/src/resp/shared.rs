@@ -10,9 +10,8 @@ use kvd_types::{Partitions, Revision};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::clients::Clients;
-use super::jobs::memory::code_bytes_max;
 use super::monitor::Monitors;
-use super::scripts::Scripts;
+use super::scripts::{Scripts, code_bytes_max};
 use super::shared_cores::SharedCores;
 use super::statistics::Baseline;
 use crate::pubsub::feed::Feed;

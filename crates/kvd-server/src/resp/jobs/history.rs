@@ -1,8 +1,8 @@
 //! Predicts whether a call of a script is too long for the worker, so that it does not run twice.
 //!
-//! The work of a script depends on its arguments and on the data, so the prediction uses exponential backoff. After two long calls
-//! in a row, the next call starts on a blocking thread. Each further long call on the worker doubles the number of such calls, and
-//! one brief call ends them.
+//! The work of a script depends on its arguments and on the data, so the prediction uses exponential backoff. After two long
+//! calls in a row, the next call starts on a blocking thread. Each further long call on the worker doubles the number of such
+//! calls, and one brief call ends them.
 
 use std::collections::BTreeMap;
 

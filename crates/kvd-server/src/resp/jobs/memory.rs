@@ -1,4 +1,4 @@
-//! Limits the memory of compiled code, and divides the Lua memory among long scripts.
+//! Divides the Lua memory among long scripts.
 //!
 //! The memory has one share for each permit to run a long script. A script that runs out of memory has changed nothing, so it
 //! returns its shares, waits for more of them, and runs again. A script never waits while it holds shares, so there is no
@@ -14,17 +14,6 @@ const TOTAL_BYTES_MAX: u64 = 256 << 20;
 
 /// The least memory for a long script. It exceeds the memory of a run on a worker thread.
 const FIRST_BYTES_MIN: usize = 4 << 20;
-
-/// The memory for compiled code is `memory.max` divided by this number, within the following limits.
-const CODE_MEMORY_SHARE: u64 = 32;
-const CODE_BYTES_MIN: u64 = 8 << 20;
-const CODE_BYTES_MAX: u64 = 256 << 20;
-
-/// Returns the memory in which all threads together keep compiled scripts and libraries.
-pub(crate) fn code_bytes_max(server: &ServerState) -> usize {
-    let memory_bytes_max = server.memory_settings().current().bytes_max();
-    (memory_bytes_max / CODE_MEMORY_SHARE).clamp(CODE_BYTES_MIN, CODE_BYTES_MAX) as usize
-}
 
 /// The Lua memory of one run on a blocking thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@
 pub(super) mod commands;
 mod deadline;
 mod history;
-pub(super) mod memory;
+mod memory;
 mod permits;
 pub(super) mod runner;
 mod threads;

@@ -28,7 +28,8 @@ use crate::state::ServerState;
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// The memory that a script may allocate on a worker thread, in bytes. It is small enough that no single instruction can take long.
+/// The memory that a script may allocate on a worker thread, in bytes. It is small enough that no single instruction can take
+/// long.
 const BRIEF_MEMORY_BYTES: usize = 2 << 20;
 
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
