@@ -10,7 +10,7 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
 use crate::fault::{Fault, Outcome, raise};
 use crate::limits::Limits;
-use crate::run::{Failure, Host};
+use crate::run::Host;
 
 pub(crate) const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The chunk name under which kvd's own Lua code appears in error messages.
@@ -114,13 +114,13 @@ impl Context {
         match error {
             Value::Error(error) => match cause(&error) {
                 Error::ExternalError(_) => Ok(thrown),
-                Error::MemoryError(_) => Err(self.limits.abort(Failure::Memory)),
+                Error::MemoryError(_) => Err(self.limits.abort_for_allocation()),
                 Error::StackError => Err(self.limits.abort_for_stack(lua)),
                 Error::RuntimeError(text) => self.string(lua, text.lines().next().unwrap_or_default().as_bytes()),
                 other => self.string(lua, other.to_string().as_bytes()),
             },
             // This message is the only sign of an allocation failure that Lua's `pcall` gives.
-            Value::String(text) if text == "not enough memory" => Err(self.limits.abort(Failure::Memory)),
+            Value::String(text) if text == "not enough memory" => Err(self.limits.abort_for_allocation()),
             Value::String(text) => self.without_sandbox_location(lua, text),
             other => Ok(other),
         }

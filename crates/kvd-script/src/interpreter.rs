@@ -65,12 +65,17 @@ impl Interpreter {
 
     /// Runs a script and appends its result to `reply` as RESP. On failure, `reply` is unchanged.
     pub fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
-        let is_reused = script.note_run();
+        let is_reused = script.has_finished_a_run();
         let wanted = Wanted { digest: script.digest(), text_bytes: script.code().len(), catalog_id: None, is_reused };
 
         let start = reply.len();
-        self.with_state(&wanted, run.deadline, run.stop.clone(), |state| state.run(script, run, reply))
-            .inspect_err(|_| reply.truncate(start))
+        let result = self.with_state(&wanted, run.deadline, run.stop.clone(), |state| state.run(script, run, reply));
+
+        // The repetition of an interrupted run does not show that clients use the script again.
+        if !is_reused && matches!(result, Ok(()) | Err(Failure::Error(_))) {
+            script.note_finished_run();
+        }
+        result.inspect_err(|_| reply.truncate(start))
     }
 
     /// Runs a library's code, and returns the functions that it registers.
@@ -138,7 +143,7 @@ impl Interpreter {
         result
     }
 
-    /// Takes the state that needs the least work to run the code. Returns `None` if the code needs a new state.
+    /// Takes a state for the code, preferably one of this interpreter. Returns `None` if the code needs a new state.
     fn take_state(&self, wanted: &Wanted) -> Result<Option<Kept>, Failure> {
         let digest = wanted.digest;
         let is_ready = |state: &State| match wanted.catalog_id {
@@ -149,8 +154,8 @@ impl Interpreter {
         let found = self
             .shelf
             .take(digest, is_ready)
-            .or_else(|| wanted.is_reused.then(|| self.pool.take_from_others(digest, is_ready))?)
-            .or_else(|| self.shelf.take(digest, |state| state.has_compiled(digest)));
+            .or_else(|| self.shelf.take(digest, |state| state.has_compiled(digest)))
+            .or_else(|| wanted.is_reused.then(|| self.pool.take_from_others(digest, is_ready))?);
         match found {
             Some(kept) => Ok(Some(kept)),
             None if self.is_brief() && wanted.text_bytes > BRIEF_TEXT_BYTES_MAX => Err(Failure::Time),

@@ -33,6 +33,8 @@ use crate::run::{Failure, Host};
 /// The largest memory limit of a brief run, which has a precise deadline. A run with a higher limit is tuned for throughput.
 pub(crate) const BRIEF_MEMORY_BYTES_MAX: usize = 2 << 20;
 const STEPS_BETWEEN_CHECKS: usize = 8192;
+/// The most steps that the hook charges for the memory from before the run, so that large code does not slow down a run.
+const BASE_STEPS_MAX: usize = 1024;
 /// The cost, in steps, of moving a value between Lua and Rust.
 const STEPS_PER_VALUE: usize = 64;
 /// The minimum amount of garbage that justifies a collection, unless memory is low.
@@ -78,6 +80,8 @@ pub(crate) struct Limits {
     held_bytes: Cell<usize>,
     /// An address on the stack at the start of the run.
     stack_start: Cell<usize>,
+    /// Whether Lua itself has run out of memory or stack. It may then have left a table half resized.
+    is_damaged: Cell<bool>,
     /// The reason the run was aborted, if it was.
     abort_reason: RefCell<Option<Failure>>,
 }
@@ -98,6 +102,7 @@ impl Limits {
             collect_at_bytes: Cell::new(usize::MAX),
             held_bytes: Cell::new(0),
             stack_start: Cell::new(0),
+            is_damaged: Cell::new(false),
             abort_reason: RefCell::new(None),
         })
     }
@@ -107,10 +112,14 @@ impl Limits {
         self.stop.replace(limits.stop);
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
         self.stack_start.set(stack_address());
+        self.memory_bytes_max.set(limits.memory_bytes_max);
+        self.reset_memory(lua)
+    }
 
+    /// Excludes the state's current memory from the limit.
+    pub(crate) fn reset_memory(&self, lua: &Lua) -> Outcome<()> {
         let base_bytes = lua.used_memory();
         self.base_bytes.set(base_bytes);
-        self.memory_bytes_max.set(limits.memory_bytes_max);
         lua.set_memory_limit(self.state_bytes_max())?;
 
         // A full collection of a large state would take longer than a brief run may.
@@ -147,7 +156,7 @@ impl Limits {
     pub(crate) fn on_hook(&self, lua: &Lua) -> Outcome<()> {
         let used = lua.used_memory();
         let base = self.base_bytes.get().min(used);
-        self.spend((used - base) / 64 + base / 256)?;
+        self.spend((used - base) / 64 + BASE_STEPS_MAX.min(base / 256))?;
         if used > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
     }
 
@@ -162,9 +171,20 @@ impl Limits {
         Fault::Aborted
     }
 
+    /// Aborts the run because an allocation has failed inside Lua.
+    pub(crate) fn abort_for_allocation(&self) -> Fault {
+        self.is_damaged.set(true);
+        self.abort(Failure::Memory)
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.get()
+    }
+
     /// Aborts the run because a Lua stack could not grow. mlua does not report whether slots or memory ran out, so this
     /// infers the cause.
     pub(crate) fn abort_for_stack(&self, lua: &Lua) -> Fault {
+        self.is_damaged.set(true);
         let has_memory = lua.used_memory() + FULL_STACK_BYTES <= self.state_bytes_max();
         self.abort(if has_memory { Failure::Stack } else { Failure::Memory })
     }
@@ -286,7 +306,7 @@ impl Limits {
         }
 
         // Unless the run was already aborted, a failed collection means that memory or stack ran out.
-        collected.map_err(|_| self.abort(Failure::Memory))?;
+        collected.map_err(|_| self.abort_for_allocation())?;
         self.schedule_collection(lua.used_memory());
         self.check()
     }

@@ -76,10 +76,12 @@ impl Script {
         self.is_read_only
     }
 
-    /// Records a run, and returns whether the script has run before.
-    pub(crate) fn note_run(&self) -> bool {
-        // Relaxed: the flag publishes no other data. The load keeps later runs from writing to shared memory.
-        self.has_run.load(Ordering::Relaxed) || self.has_run.swap(true, Ordering::Relaxed)
+    pub(crate) fn has_finished_a_run(&self) -> bool {
+        self.has_run.load(Ordering::Relaxed) // Relaxed: the flag publishes no other data
+    }
+
+    pub(crate) fn note_finished_run(&self) {
+        self.has_run.store(true, Ordering::Relaxed); // Relaxed: see `has_finished_a_run`
     }
 
     pub(crate) fn code(&self) -> &[u8] {

@@ -3,7 +3,7 @@
 //! The code that a state has compiled does not count towards the memory limit of a run, and does not make a run slower. Garbage
 //! is collected incrementally between the runs, so that the pauses do not grow with the code either.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ use crate::variables::fingerprint;
 /// The size up to which a script compiles within a few milliseconds in the worst case.
 pub(crate) const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
 /// The size of compiled code from which a state gets no further code. States are evicted as a whole, so they should be small.
-const FULL_CODE_BYTES: usize = 256 << 10;
+const FULL_CODE_BYTES: usize = 512 << 10;
 /// The memory that the variables of libraries may keep between runs, in addition to twice the size of the code.
 const VARIABLES_BYTES_MAX: usize = 512 << 10;
 /// The allocation for which Lua's own collector would perform one step.
@@ -59,8 +59,9 @@ fn printable(text: &[u8]) -> String {
 /// A function of a loaded library.
 struct Registered {
     function: RegistryKey,
-    /// The [`fingerprint`] of the function before its first call.
-    fingerprint: OnceCell<Option<u64>>,
+    calls: Cell<u64>,
+    /// The [`fingerprint`] of the function before a recent call.
+    fingerprint: Cell<Option<u64>>,
 }
 
 pub(crate) struct State {
@@ -79,10 +80,12 @@ pub(crate) struct State {
     is_loading_library: bool,
     /// An estimate of the memory of the compiled code and the loaded libraries.
     code_bytes: usize,
+    /// The memory of the state without any code.
+    empty_bytes: usize,
     /// The memory usage at which the next incremental collection starts.
     collect_at_bytes: usize,
     is_collecting: bool,
-    /// Whether a run has failed inside mlua, after which the state is not used again.
+    /// Whether a run has failed inside Lua or mlua, after which the state is not used again.
     is_damaged: bool,
     loader: Loader,
     /// The real globals table, which scripts see through a read-only proxy.
@@ -151,6 +154,7 @@ impl State {
             called: None,
             is_loading_library: false,
             code_bytes: 0,
+            empty_bytes: lua.used_memory(),
             collect_at_bytes: lua.used_memory() + GARBAGE_BYTES_MIN,
             is_collecting: false,
             is_damaged: false,
@@ -207,7 +211,7 @@ impl State {
         self.host.borrow_mut().0 = None;
 
         let abort_reason = self.context.limits.take_abort_reason();
-        self.is_damaged = abort_reason == Some(Failure::Stack) || matches!(outcome, Err(Fault::Lua(_)));
+        self.is_damaged = self.context.limits.is_damaged() || matches!(outcome, Err(Fault::Lua(_)));
         let result = match (abort_reason, outcome) {
             (Some(reason), _) => Err(reason),
             (None, Ok(())) => Ok(()),
@@ -233,9 +237,9 @@ impl State {
         fingerprint(&self.lua, self.lua.registry_value(&registered.function).ok()?)
     }
 
-    /// Returns whether the variables of a function are known to be the same as before its first call.
+    /// Returns whether the variables of a function are known to be the same as before a recent call.
     fn has_original_variables(&self, registered: &Registered) -> bool {
-        let original = registered.fingerprint.get().copied().flatten();
+        let original = registered.fingerprint.get();
         original.is_some() && original == self.fingerprint(registered)
     }
 
@@ -262,8 +266,14 @@ impl State {
         let used_before = self.used_bytes();
         let function = self.compile(code)?;
         self.compiled.insert(digest, self.lua.create_registry_value(function)?);
+        self.add_code(used_before)
+    }
+
+    /// Counts the memory that was added since `used_before` as code. The run's result then does not depend on whether the code
+    /// was compiled already.
+    fn add_code(&mut self, used_before: usize) -> Outcome<()> {
         self.code_bytes += self.used_bytes().saturating_sub(used_before);
-        Ok(())
+        self.context.limits.reset_memory(&self.lua)
     }
 
     fn compile(&self, code: &[u8]) -> Outcome<Function> {
@@ -307,14 +317,14 @@ impl State {
             loaded => loaded?,
         };
         self.is_loading_library = false;
-        self.code_bytes += self.used_bytes().saturating_sub(used_before);
+        self.add_code(used_before)?;
         Ok(functions)
     }
 
     pub(crate) fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
         let digest = script.digest();
         self.prepare(Chunk::Script, digest, script.code())?;
-        self.make_room_for(run)?;
+        self.check_inputs(run)?;
 
         self.has_inputs.set(true);
         self.enter(&self.compiled[&digest], Some(&self.globals), &digest, run, reply)
@@ -328,10 +338,10 @@ impl State {
         }
         if !self.libraries.contains_key(&callee.digest) {
             let functions = self.load_library(callee.digest, callee.source)?;
-            let registered = |(_, function)| Registered { function, fingerprint: OnceCell::new() };
+            let registered = |(_, function)| Registered { function, calls: Cell::new(0), fingerprint: Cell::new(None) };
             self.libraries.insert(callee.digest, functions.into_iter().map(registered).collect());
         }
-        self.make_room_for(run)?;
+        self.check_inputs(run)?;
 
         if self.has_inputs.get() {
             self.globals.raw_set(KEYS, Value::Nil)?;
@@ -342,7 +352,12 @@ impl State {
             return fail(format!("ERR the library has not registered the function {}; load it again", callee.name));
         };
 
-        registered.fingerprint.get_or_init(|| self.fingerprint(registered));
+        // The first calls may fill a cache, so the fingerprint is renewed at growing intervals.
+        registered.calls.set(registered.calls.get() + 1);
+        if registered.calls.get().is_power_of_two() {
+            registered.fingerprint.set(self.fingerprint(registered));
+        }
+
         self.called = Some((callee.digest, callee.index));
         self.enter(&registered.function, None, &callee.name, run, reply)
     }
@@ -370,16 +385,10 @@ impl State {
         }
     }
 
-    /// Makes sure that a run's keys and arguments fit in the memory limit.
-    fn make_room_for(&self, run: &Run<'_>) -> Outcome<()> {
-        let limits = &self.context.limits;
-        let bytes: usize = run.keys.iter().chain(run.arguments).map(|string| string.len() + ELEMENT_BYTES).sum();
-        if limits.allocated_bytes(&self.lua) + bytes > limits.memory_bytes_max() {
-            // Compiling leaves garbage.
-            self.collect()?;
-            limits.allow_bytes(limits.allocated_bytes(&self.lua) + bytes)?;
-        }
-        Ok(())
+    /// Checks that a run's keys and arguments fit in the memory limit.
+    fn check_inputs(&self, run: &Run<'_>) -> Outcome<()> {
+        let bytes = run.keys.iter().chain(run.arguments).map(|string| string.len() + ELEMENT_BYTES).sum();
+        self.context.limits.allow_bytes(bytes)
     }
 
     fn uncaught(&self, name: &dyn Display, error: Value) -> Outcome<String> {
@@ -403,15 +412,6 @@ impl State {
         self.globals.raw_set(ARGV, false)
     }
 
-    /// Frees the input and garbage of earlier runs.
-    fn collect(&self) -> mlua::Result<()> {
-        self.clear_inputs()?;
-        self.lua.gc_collect()?;
-        // A collection re-enables the automatic collector.
-        self.lua.gc_stop();
-        Ok(())
-    }
-
     /// Collects some garbage if that is due. Returns false if the state must not be used again.
     pub(crate) fn prepare_for_next_run(&mut self) -> bool {
         self.is_collecting |= self.used_bytes() > self.collect_at_bytes;
@@ -433,6 +433,7 @@ impl State {
                 break;
             }
         }
+        // A collection re-enables the automatic collector.
         self.lua.gc_stop();
         if self.is_collecting {
             return Ok(true);
@@ -441,11 +442,12 @@ impl State {
         // An incremental collection misses the garbage of the runs between its steps.
         let live_bytes_max = 2 * self.code_bytes + VARIABLES_BYTES_MAX;
         if self.used_bytes() > live_bytes_max {
-            self.collect()?;
+            self.lua.gc_collect()?;
+            self.lua.gc_stop();
         }
 
         let live_bytes = self.used_bytes();
-        self.code_bytes = self.code_bytes.min(live_bytes);
+        self.code_bytes = self.code_bytes.min(live_bytes.saturating_sub(self.empty_bytes));
         self.collect_at_bytes = live_bytes + self.code_bytes.max(GARBAGE_BYTES_MIN);
         Ok(live_bytes <= live_bytes_max)
     }

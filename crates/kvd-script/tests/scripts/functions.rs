@@ -83,3 +83,13 @@ fn an_interrupted_call_loads_the_library_again_only_if_it_has_changed_a_variable
         assert_eq!(harness.host.borrow().seen.contains(&"log 0 loading".to_owned()), is_changed, "{body}");
     }
 }
+
+#[test]
+fn a_filled_cache_survives_an_interrupted_call() {
+    let mut harness = Harness::new(SMALL);
+    let source = library("kept[1] = kept[1] or arguments[2] redis.call(arguments[1]) return kept[1]");
+
+    assert_eq!(harness.call(&source, &[b"ping", b"first"]), Ok(bulk(b"first")));
+    assert_eq!(harness.call(&source, &[b"halt", b"second"]), Err(Failure::Halted));
+    assert_eq!(harness.call(&source, &[b"ping", b"third"]), Ok(bulk(b"first")));
+}

@@ -135,10 +135,10 @@ fn garbage_does_not_count_toward_memory_limit() {
 #[test]
 fn scripts_that_are_not_run_again_do_not_fill_the_pool() {
     let mut harness = Harness::new(SMALL);
-    for number in 0..2000 {
+    for number in 0..5000 {
         let script = Script::new(format!("return '{number:01000}'").as_bytes()).unwrap();
         assert_eq!(harness.interpreter.compile(&script), Ok(()));
-        assert!(harness.pool.bytes() < SMALL);
+        assert!(harness.pool.bytes() < 2 * SMALL);
     }
 }
 

@@ -51,8 +51,8 @@ fn a_worker_runs_the_large_code_that_another_thread_has_compiled() {
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut long = Harness::with_pool(LARGE, &pool);
-            assert_eq!(long.run_script(&script, &[]), integer(7));
             assert_eq!(long.call(&library, &[]), integer(8));
+            assert_eq!(long.run_script(&script, &[]), integer(7));
         });
     });
 
@@ -170,4 +170,34 @@ fn a_library_that_loads_slowly_is_loaded_by_a_long_run_for_the_worker() {
 
     assert_eq!(Harness::with_pool(LARGE, &worker.pool).call(&source, &[]), integer(1_000_000));
     assert_eq!(worker.call(&source, &[]), integer(1_000_000));
+}
+
+#[test]
+fn interrupted_calls_that_change_variables_add_no_copies_of_the_library() {
+    let pool = Pool::new(|| 64 << 20);
+    let mut worker = Harness::with_pool(BRIEF, &pool);
+    let function = "function(_, arguments) calls = calls + 1 redis.call(arguments[1]) return 1 end";
+    let source =
+        format!("#!lua name=l\n{} local calls = 0 redis.register_function('f', {function})", padding(0, 100_000));
+
+    let mut sizes = Vec::new();
+    for _ in 0..10 {
+        assert_eq!(Harness::with_pool(LARGE, &pool).call(&source, &[b"ping"]), integer(1));
+        assert_eq!(worker.call(&source, &[b"halt"]), Err(Failure::Halted));
+        sizes.push(pool.bytes());
+    }
+    assert!(sizes[9] < 2 * sizes[1], "{sizes:?}");
+}
+
+#[test]
+fn the_first_run_has_as_much_memory_as_later_ones() {
+    let text = format!("{} return #string.rep('x', 3500000)", padding(0, 500_000));
+    assert_eq!(Harness::new(4 << 20).run(text, &[]), integer(3_500_000));
+}
+
+#[test]
+fn a_state_is_dropped_after_an_allocation_has_failed_inside_lua() {
+    let mut worker = Harness::new(BRIEF);
+    assert_eq!(worker.run("local list = {} for i = 1, 1e6 do list[i] = i end", &[]), Err(Failure::Memory));
+    assert_eq!(worker.pool.bytes(), 0);
 }
