@@ -28,7 +28,7 @@ pub(crate) const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
 /// The size of compiled code from which a state gets no further code. States are evicted as a whole, so they should be small.
 const FULL_CODE_BYTES: usize = 512 << 10;
 /// The memory that the variables of libraries may keep between runs, in addition to twice the size of the code.
-const VARIABLES_BYTES_MAX: usize = 512 << 10;
+const VARIABLES_BYTES_MAX: usize = 2 << 20;
 /// The allocation for which Lua's own collector would perform one step.
 const COLLECTION_STEP_BYTES: usize = 1 << 10;
 /// The number of steps that a collection advances after a run that has allocated little. They take about 0.1 ms.
