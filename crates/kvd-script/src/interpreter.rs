@@ -34,7 +34,7 @@ struct Wanted {
     text_bytes: usize,
     /// The [`Callee::catalog_id`] of a library, or `None` for a script.
     catalog_id: Option<u64>,
-    /// Whether the code has run before, and so is likely to run again.
+    /// Whether the code is likely to run again.
     is_reused: bool,
 }
 
@@ -65,15 +65,15 @@ impl Interpreter {
 
     /// Runs a script and appends its result to `reply` as RESP. On failure, `reply` is unchanged.
     pub fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
-        let is_reused = script.has_finished_a_run();
+        let is_reused = script.is_reused();
         let wanted = Wanted { digest: script.digest(), text_bytes: script.code().len(), catalog_id: None, is_reused };
 
         let start = reply.len();
         let result = self.with_state(&wanted, run.deadline, run.stop.clone(), |state| state.run(script, run, reply));
 
         // The repetition of an interrupted run does not show that clients use the script again.
-        if !is_reused && matches!(result, Ok(()) | Err(Failure::Error(_))) {
-            script.note_finished_run();
+        if matches!(result, Ok(()) | Err(Failure::Error(_))) {
+            script.expect_reuse();
         }
         result.inspect_err(|_| reply.truncate(start))
     }

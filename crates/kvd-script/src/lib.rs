@@ -14,12 +14,13 @@
 //! | `convert` | conversion between RESP and Lua values |
 //! | `native`, `context`, `fault` | argument and error handling for Rust functions |
 //! | `stack` | direct access to Lua's stack, with `unsafe` code |
-//! | `limits` | time, memory and stack limits |
+//! | `limits`, `hook` | time, memory and stack limits |
 
 mod context;
 mod convert;
 mod fault;
 mod function;
+mod hook;
 mod interpreter;
 mod library;
 mod limits;

@@ -155,9 +155,24 @@ impl Limits {
 
     pub(crate) fn on_hook(&self, lua: &Lua) -> Outcome<()> {
         let used = lua.used_memory();
-        let base = self.base_bytes.get().min(used);
-        self.spend((used - base) / 64 + BASE_STEPS_MAX.min(base / 256))?;
+        self.spend(self.hook_steps(used))?;
         if used > self.collect_at_bytes.get() { self.collect(lua) } else { Ok(()) }
+    }
+
+    /// Does the work of [`on_hook`](Self::on_hook) and returns true, unless a check or a collection is due.
+    #[inline]
+    pub(crate) fn try_charge_hook(&self, used_bytes: usize) -> bool {
+        let remaining = self.steps_left.get().saturating_sub(self.hook_steps(used_bytes));
+        let is_due = remaining == 0 || used_bytes > self.collect_at_bytes.get();
+        if !is_due {
+            self.steps_left.set(remaining);
+        }
+        !is_due
+    }
+
+    fn hook_steps(&self, used_bytes: usize) -> usize {
+        let base_bytes = self.base_bytes.get().min(used_bytes);
+        (used_bytes - base_bytes) / 64 + BASE_STEPS_MAX.min(base_bytes / 256)
     }
 
     pub(crate) fn take_abort_reason(&self) -> Option<Failure> {

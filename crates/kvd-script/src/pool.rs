@@ -44,7 +44,7 @@ pub(crate) struct Kept {
     pub(crate) state: Box<State>,
     /// A Bloom filter of the digests of the state's code, so that a search need not visit most states.
     filter: u64,
-    /// Whether any code of the state has run more than once.
+    /// Whether any code of the state is likely to run again.
     is_reused: bool,
     used_at: Instant,
     charge: Charge,

@@ -41,7 +41,7 @@ pub struct Script {
     /// The offset of the Lua code. After a `#!` line it points at the newline, so that line numbers stay correct.
     code_start: usize,
     is_read_only: bool,
-    has_run: AtomicBool,
+    is_reused: AtomicBool,
 }
 
 impl Script {
@@ -59,7 +59,7 @@ impl Script {
             text: text.into(),
             code_start,
             is_read_only,
-            has_run: AtomicBool::new(false),
+            is_reused: AtomicBool::new(false),
         })
     }
 
@@ -76,12 +76,15 @@ impl Script {
         self.is_read_only
     }
 
-    pub(crate) fn has_finished_a_run(&self) -> bool {
-        self.has_run.load(Ordering::Relaxed) // Relaxed: the flag publishes no other data
+    /// Records that the script is likely to run again, so that its compiled code is kept. A finished run has the same effect.
+    pub fn expect_reuse(&self) {
+        if !self.is_reused() {
+            self.is_reused.store(true, Ordering::Relaxed); // Relaxed: see `is_reused`
+        }
     }
 
-    pub(crate) fn note_finished_run(&self) {
-        self.has_run.store(true, Ordering::Relaxed); // Relaxed: see `has_finished_a_run`
+    pub(crate) fn is_reused(&self) -> bool {
+        self.is_reused.load(Ordering::Relaxed) // Relaxed: the flag publishes no other data
     }
 
     pub(crate) fn code(&self) -> &[u8] {

@@ -15,6 +15,7 @@ use crate::context::{Chunk, Context, cause, script_line};
 use crate::convert::{self, Fields};
 use crate::fault::{Fault, Outcome, fail};
 use crate::function::{self, Callee, Loader, Registration};
+use crate::hook;
 use crate::limits::{GARBAGE_BYTES_MIN, RunLimits, instructions_between_hooks};
 use crate::native::{self, Call, Text, until_nul};
 use crate::run::{Failure, Host, HostSlot, Run};
@@ -143,6 +144,7 @@ impl State {
             Ok(()) => Ok(VmState::Continue),
             Err(fault) => Err(hooked.throw(lua, fault, 0)),
         })?;
+        hook::install(&lua)?;
 
         Ok(State {
             host: slot,
@@ -379,7 +381,7 @@ impl State {
 
         let inputs = [(KEYS, run.keys), (ARGV, run.arguments)];
         let entry = Entry { script, handler: &self.note_line, globals, inputs };
-        match entry.run(&self.lua, &context.limits)? {
+        match hook::with_fast_path(&context.limits, || entry.run(&self.lua, &context.limits))? {
             Ok(result) => convert::write(context, &self.fields, run, &result, reply),
             Err(error) => fail(self.uncaught(name, error)?),
         }

@@ -35,6 +35,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-platform/src/linux.rs", "makes the system calls that have no safe wrapper"),
     ("crates/kvd-platform/src/posix.rs", "calls POSIX functions that have no safe wrapper"),
     ("crates/kvd-platform/src/processor.rs", "issues prefetch instructions"),
+    ("crates/kvd-script/src/hook.rs", "filters the calls of the instruction hook, because entering mlua is slow"),
     ("crates/kvd-script/src/stack.rs", "passes values on Lua's stack, because mlua's handles are slow"),
     (
         "crates/kvd-script/src/state.rs",

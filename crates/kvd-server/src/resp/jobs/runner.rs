@@ -269,6 +269,10 @@ impl Runner {
             Source::Digest => self.find(eval.script).ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?,
             Source::Function => return self.call(eval, output),
         };
+        if matches!(eval.source, Source::Digest) {
+            script.expect_reuse();
+        }
+
         self.run_code(Code::Script(&script), script.is_read_only(), eval, output)
     }
 
