@@ -143,15 +143,15 @@ def serve(pipe: Pipe) -> None:
 def connect(ports: dict[Kind, int], workers: int, cleanup: ExitStack) -> list[ProbeConnection]:
     """Opens a connection of each kind to each worker.
 
-    kvd assigns a connection to the worker that has the fewest. Idle connections first even out the counts, so that the following
-    connections go to the workers in turn. A request on each connection ensures that they are accepted in order.
+    kvd assigns a connection to a random worker among those that have the fewest. Idle connections first even out the counts. Any
+    `2 * workers - 1` consecutive connections then reach every worker. A request on each ensures that they are accepted in order.
     """
     for _ in range(IDLE_CONNECTIONS_PER_WORKER * workers):
         cleanup.enter_context(Connection(ports[Kind.RESP_GET])).pipeline([("PING",)])
 
     connections = []
     for kind, port in ports.items():
-        for _ in range(workers):
+        for _ in range(2 * workers - 1):
             connection = ProbeConnection(kind, port, cleanup)
             connection.send()
             while connection.is_waiting:

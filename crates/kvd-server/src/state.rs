@@ -287,10 +287,12 @@ impl ServerState {
         self.connections.iter().map(Connections::open).sum()
     }
 
-    /// Returns the index of the worker with the fewest open connections.
+    /// Returns the index of a random worker among those with the fewest open connections. With a fixed order, clients that each
+    /// open the same kinds of connection would put all busy ones on the same workers.
     pub(crate) fn least_loaded(&self) -> usize {
         let loads = self.connections.iter().map(Connections::open).enumerate();
-        loads.min_by_key(|(_, open)| *open).map_or(0, |(worker, _)| worker)
+        let ranks = loads.map(|(worker, open)| (open, fastrand::u32(..), worker));
+        ranks.min().map_or(0, |(_, _, worker)| worker)
     }
 }
 

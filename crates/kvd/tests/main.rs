@@ -31,3 +31,4 @@ mod switching;
 mod unix_socket;
 mod unprivileged;
 mod vanished_clients;
+mod workers;

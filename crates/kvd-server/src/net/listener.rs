@@ -1,4 +1,4 @@
-//! Accepts connections and assigns each to the worker that has the fewest. A single acceptor balances connections
+//! Accepts connections and assigns each to a worker that has the fewest. A single acceptor balances connections
 //! evenly, whereas `SO_REUSEPORT` would distribute them by a hash of the client's port.
 
 use std::future::pending;
