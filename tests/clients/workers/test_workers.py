@@ -3,6 +3,7 @@
 No worker may exit or stop taking jobs. Planned changes must also lose no acknowledged job.
 """
 
+import re
 from dataclasses import dataclass
 
 import pytest
@@ -10,30 +11,13 @@ import pytest
 from clients.workers.applications import HASH_TAG, LIBRARY_PROGRAMS, Application, client_environment, log, wait_for_progress
 from clients.workers.options import parametrize_libraries
 from harness.cluster import Cluster, Mode
-from harness.commands import describe
+from harness.commands import ROOT, describe
 from harness.process import Lab, spawn
 from harness.programs import program
 from harness.server import Server
 
 DEFAULT_CHANGES = 20
 WORKERS_PER_LIBRARY = 2
-
-# Like the Helm chart's service, the balancer uses the readiness probe and never closes an established connection. It also
-# stops using a node that refuses a connection, as docs/queues.md advises.
-BALANCER_CONFIG = """\
-global
-    maxconn 400
-listen kvd
-    bind {address}
-    mode tcp
-    balance roundrobin
-    timeout connect 5s
-    timeout client 1d
-    timeout server 1d
-    option redispatch 1
-    option httpchk GET /readyz?synced
-    default-server check inter 1s fall 3 rise 1 observe layer4 error-limit 1 on-error mark-down
-"""
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -66,11 +50,15 @@ def test_workers_survive_leader_changes(
 
 
 def start_balancer(lab: Lab, cluster: Cluster[Server]) -> str:
-    """Starts HAProxy, and returns its URL."""
+    """Starts HAProxy with the manual's configuration and the test's addresses, and returns its URL."""
+    [printed] = re.findall(r"```haproxy\n(.*?)    server ", (ROOT / "docs/cluster.md").read_text(), re.DOTALL)
     address = f"127.0.0.1:{lab.reserve_port()}"
     servers = [f"    server {node.name} {node.resp_address} port {node.http_port}\n" for node in cluster.nodes]
+
+    # Without this limit, HAProxy sizes its tables for the machine's limit on file descriptors.
+    limits = "global\n    maxconn 400\n"
     config = lab.directory / "haproxy.cfg"
-    config.write_text(BALANCER_CONFIG.format(address=address) + "".join(servers))
+    config.write_text(limits + printed.replace("bind :6680", f"bind {address}") + "".join(servers))
 
     spawn(lab, "haproxy", program("haproxy"), "-db", "-f", config)
     return f"redis://{address}"
