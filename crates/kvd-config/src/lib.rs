@@ -74,6 +74,8 @@ pub struct Config {
     pub socket_mode: u32,
     /// The number of worker threads, at least one.
     pub workers: usize,
+    /// Whether a worker may read and write many sockets with one system call.
+    pub socket_batching: bool,
     /// How long shutdown waits for in-flight requests.
     pub stop_timeout: Duration,
     /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
@@ -346,6 +348,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         notify: settings.resp.notify,
         socket_mode: settings.server.socket_mode,
         workers: settings.server.workers,
+        socket_batching: settings.server.socket_batching,
         stop_timeout: settings.server.stop_timeout,
         allowed_hosts: settings.http.allowed_hosts,
         allowed_origins: settings.http.allowed_origins,

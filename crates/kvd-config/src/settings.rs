@@ -59,6 +59,8 @@ pub(crate) struct Server {
     /// The number of worker threads. Defaults to the number of cores.
     #[serde(deserialize_with = "units::count")]
     pub workers: usize,
+    /// Whether a worker uses Linux's calls for asynchronous I/O to read and write many sockets at once.
+    pub socket_batching: bool,
     /// How long shutdown waits for in-flight requests.
     #[serde(with = "units::duration")]
     pub stop_timeout: Duration,
@@ -510,6 +512,7 @@ impl Default for Server {
             socket_mode: 0o600,
             // Fall back to one worker if the number of cores is unknown.
             workers: std::thread::available_parallelism().map_or(1, usize::from),
+            socket_batching: true,
             stop_timeout: Duration::from_secs(25),
         }
     }

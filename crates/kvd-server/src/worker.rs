@@ -51,7 +51,7 @@ impl Workers {
         Ok(Workers { server: Arc::clone(server), workers })
     }
 
-    /// Assigns a connection to the worker that has the fewest.
+    /// Assigns a connection to one of the workers that have the fewest.
     pub(crate) fn assign(&self, incoming: NewConnection) -> anyhow::Result<()> {
         let index = self.server.least_loaded();
         self.server.connections[index].opened();
@@ -129,6 +129,9 @@ async fn serve(
     let mut timeouts =
         Timeouts::new(&server.config.limits, server.connections.len(), Rc::clone(&worker.clock), &worker.allowance);
 
+    if !server.config.socket_batching {
+        batch::use_plain_calls();
+    }
     tokio::task::spawn_local(batch::send_after_each_turn());
     if index == 0 {
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));

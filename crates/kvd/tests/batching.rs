@@ -257,13 +257,33 @@ fn responses_survive_short_writes_of_the_submission_queue() {
 #[test]
 fn a_refused_submission_queue_is_logged_once_and_replaced_by_plain_calls() {
     let faults = Faults::build();
-    for call in ["io_setup", "io_submit", "io_getevents"] {
+    let advice = ["seccomp", "fs.aio-max-nr", "gVisor"];
+    for (call, expected) in [
+        ("io_setup", "seccomp"),
+        ("io_submit", "seccomp"),
+        ("io_getevents", "seccomp"),
+        ("limit", "fs.aio-max-nr"),
+        ("sandbox", "gVisor"),
+    ] {
         let mut fixture = Fixture::start(|args| faults.of_refused_calls(call, args));
         fixture.serve_clients();
 
         assert!(fixture.server.stop().success());
-        assert_eq!(fixture.server.log().matches(WARNING).count(), 1, "{call}: {}", fixture.server.log());
+        let log = fixture.server.log();
+        assert_eq!(log.matches(WARNING).count(), 1, "{call}: {log}");
+        assert_eq!(Vec::from_iter(advice.into_iter().filter(|word| log.contains(word))), [expected], "{call}: {log}");
     }
+}
+
+#[test]
+fn a_server_without_socket_batching_survives_a_seccomp_filter_that_kills() {
+    let faults = Faults::build();
+    let setting = ["--set", "server.socket_batching=false"];
+    let mut fixture = Fixture::start(|args| faults.of_refused_calls("fatal", &[args, &setting].concat()));
+    fixture.serve_clients();
+
+    assert!(fixture.server.stop().success());
+    assert!(!fixture.server.log().contains(WARNING), "{}", fixture.server.log());
 }
 
 #[test]

@@ -154,7 +154,7 @@ __attribute__((constructor)) static void begin(void)
     install_filter(filter, sizeof filter / sizeof *filter);
 }
 
-/* Makes the system calls that FAULTS_REFUSED_CALLS names fail. */
+/* Makes the system calls that FAULTS_REFUSED_CALLS names fail. A call without an error kills the process. */
 __attribute__((constructor)) static void refuse_calls(void)
 {
     static const struct {
@@ -164,6 +164,12 @@ __attribute__((constructor)) static void refuse_calls(void)
         {"io_setup", SYS_io_setup, EPERM},
         {"io_submit", SYS_io_submit, EPERM},
         {"io_getevents", SYS_io_getevents, EPERM},
+        {"limit", SYS_io_setup, EAGAIN},
+        {"sandbox", SYS_io_submit, ESPIPE},
+        {"fatal", SYS_io_setup, 0},
+        {"fatal", SYS_io_submit, 0},
+        {"fatal", SYS_io_getevents, 0},
+        {"fatal", SYS_io_destroy, 0},
         {"container", SYS_clone3, ENOSYS},
         {"container", SYS_io_uring_setup, EPERM},
         {"container", SYS_io_uring_enter, EPERM},
@@ -180,10 +186,11 @@ __attribute__((constructor)) static void refuse_calls(void)
     const char *name = getenv("FAULTS_REFUSED_CALLS");
 
     for (size_t index = 0; name != NULL && index < sizeof calls / sizeof *calls; index++) {
+        const unsigned error = calls[index].error;
         struct sock_filter filter[] = {
             BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
             BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, calls[index].number, 0, 1),
-            BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | calls[index].error),
+            BPF_STMT(BPF_RET | BPF_K, error != 0 ? SECCOMP_RET_ERRNO | error : SECCOMP_RET_KILL_PROCESS),
             BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
         };
         if (strcmp(name, calls[index].name) == 0)

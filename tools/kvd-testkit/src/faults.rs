@@ -97,7 +97,8 @@ impl Faults {
     }
 
     /// Configures a server for which a seccomp filter refuses a system call for asynchronous I/O, such as `io_submit`. The name
-    /// `container` refuses the calls that a server could use, but that Docker's default profile forbids.
+    /// `container` refuses the calls that a server could use, but that Docker's default profile forbids. `limit` imitates a
+    /// full `fs.aio-max-nr`, `sandbox` imitates gVisor, and `fatal` kills the server for any of the calls.
     pub fn of_refused_calls(&self, name: &str, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_REFUSED_CALLS", name.to_owned())
     }

@@ -13,6 +13,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::io;
 use std::os::fd::AsFd as _;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 use arrayvec::ArrayVec;
 use futures_util::task::ArcWake;
 use kvd_platform::{TRANSFERS_MAX, Transfer, Transfers};
+use rustix::io::Errno;
 use slab::Slab;
 use tracing::warn;
 
@@ -124,10 +126,13 @@ pub(crate) async fn send_after_each_turn() {
 /// Sends the held output, and makes all later writes on this thread direct. Call this when the worker begins to stop.
 pub(crate) fn close() {
     send_held();
-    BATCH.with(|batch| {
-        batch.sender.take();
-        batch.transfers.borrow_mut().close();
-    });
+    BATCH.with(|batch| batch.sender.take());
+    use_plain_calls();
+}
+
+/// Makes this thread use one system call for each socket of a batch.
+pub(crate) fn use_plain_calls() {
+    BATCH.with(|batch| batch.transfers.borrow_mut().close());
 }
 
 /// Reads the sockets that are ready, if there are several. A connection calls this before it reads its own socket.
@@ -253,9 +258,23 @@ impl Batch {
 
         if let Some(error) = self.transfers.borrow_mut().run(transfers) {
             WARNING.call_once(|| {
-                warn!(%error, "cannot batch socket calls, so busy connections need more CPU time: allow io_setup, \
-                     io_submit, io_getevents and io_destroy in the seccomp filter, or raise fs.aio-max-nr, and restart kvd");
+                let advice = advice_for(&error);
+                warn!(%error, "cannot batch socket calls, so busy connections need more CPU time: {advice}");
             });
+        }
+    }
+}
+
+/// Returns what an operator can do about the system's refusal to batch socket calls.
+fn advice_for(error: &io::Error) -> &'static str {
+    match Errno::from_io_error(error) {
+        Some(Errno::AGAIN) => "raise the sysctl fs.aio-max-nr, and restart kvd",
+        Some(Errno::PERM | Errno::ACCESS | Errno::NOSYS) => {
+            "if a seccomp filter refuses io_setup, io_submit, io_getevents or io_destroy, allow them and restart kvd; \
+             server.socket_batching = false avoids this warning"
+        }
+        _ => {
+            "this system does not support them, as is usual in gVisor; server.socket_batching = false avoids this warning"
         }
     }
 }
