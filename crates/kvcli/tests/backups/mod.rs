@@ -12,6 +12,7 @@ pub(crate) mod libraries;
 mod mirror;
 mod mock;
 mod prefix;
+mod quorum;
 pub(crate) mod relay;
 mod rewind;
 mod s3;

@@ -17,6 +17,21 @@ use crate::run::files::styled;
 /// The pauses between attempts, in seconds. Together they outlast an election and a restart of a small server.
 const PAUSES_S: [u64; 5] = [1, 2, 4, 8, 16];
 
+const WITHOUT_QUORUM: &str = "to back up a member that has no quorum, use --read local --no-tokens";
+
+const WITH_PARTITIONS: &str = "a backup needs a leader for every partition, even with --read local; to save a node's data \
+    without a quorum, stop the node and copy its data directory";
+
+const UNKNOWN_MODE: &str = "the store has no quorum, so this backup can lack the most recent writes, and kvcli cannot check \
+    whether a restore or a mirror has left the store incomplete";
+
+/// Whether the server could report the store's access mode, which shows an unfinished copy.
+#[derive(PartialEq)]
+enum Mode {
+    Known,
+    Unknown,
+}
+
 struct Backup<'a> {
     repository: &'a Repository,
     client: &'a Client,
@@ -31,10 +46,15 @@ pub(super) fn create(
     reads: Option<Reads>,
     with_tokens: bool,
 ) -> Result<(), Failure> {
-    // A wrong address or token is reported at once, without retries.
-    client.whoami()?;
-
     let backup = Backup { repository, client, reads, with_tokens };
+
+    // A wrong address or token is reported at once, without retries. Only `whoami` needs a leader, which knows the newest tokens.
+    if backup.is_local() {
+        client.info()?;
+    } else {
+        client.whoami().map_err(explained)?;
+    }
+
     let mut pauses = PAUSES_S.into_iter();
     loop {
         let failure = match backup.attempt(output) {
@@ -45,7 +65,10 @@ pub(super) fn create(
 
         let Some(pause) = pauses.next() else { return Err(failure) };
         let Some(error) = &failure.error else { return Err(failure) };
-        output.note(format_args!("{error:#}; starting again in {pause} s"))?;
+        // The attempts take minutes without a quorum, so the advice for that case must not wait for the last one.
+        let advice = failure.hint.as_deref().filter(|hint| [WITHOUT_QUORUM, WITH_PARTITIONS].contains(hint));
+        let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
+        output.note(format_args!("{error:#}{advice}; starting again in {pause} s"))?;
         std::thread::sleep(Duration::from_secs(pause));
     }
 }
@@ -74,17 +97,29 @@ impl From<kvd_backup::Error> for Stopped {
     }
 }
 
+/// Adds advice for a cluster that has lost its quorum.
+fn explained(error: Error) -> Failure {
+    if error.code() == Some("no-leader") { Failure::from(error).hint(WITHOUT_QUORUM) } else { error.into() }
+}
+
 impl Backup<'_> {
+    fn is_local(&self) -> bool {
+        self.reads.is_some_and(Reads::is_local)
+    }
+
     fn attempt(&self, output: &mut Output) -> Result<Manifest, Stopped> {
         let tokens = if self.with_tokens { self.tokens()? } else { None };
         let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
         let libraries = client.libraries()?.unwrap_or_default();
 
-        // The export's revision lies between the two checks.
-        require_whole(&client)?;
-        let export =
-            client.all_databases().export(ExportOptions { format: Format::Cbor, ..ExportOptions::default() })?;
-        require_whole(&client)?;
+        // The export's revision lies between the two checks. Without a quorum, the second would only wait for a leader again.
+        let lacks_quorum = require_whole(&client)? == Mode::Unknown && self.is_local();
+        let export = self.export(&client)?;
+        if lacks_quorum {
+            output.warn(UNKNOWN_MODE).map_err(|error| Stopped::Permanently(error.into()))?;
+        } else {
+            require_whole(&client)?;
+        }
 
         let Some(store) = export.store().map(str::to_owned) else {
             let error = anyhow!("the export lacks the header Kvd-Store; connect to the server without a proxy");
@@ -110,9 +145,19 @@ impl Backup<'_> {
         written
     }
 
+    fn export(&self, client: &Client) -> Result<Exported, Stopped> {
+        let options = ExportOptions { format: Format::Cbor, ..ExportOptions::default() };
+        client.all_databases().export(options).map_err(|error| match error.code() {
+            // Only a partitioned store needs a leader for a local export.
+            Some("no-leader") if self.is_local() => Stopped::Temporarily(Failure::from(error).hint(WITH_PARTITIONS)),
+            _ => error.into(),
+        })
+    }
+
     /// Returns the store's tokens, or `None` if it has none.
     fn tokens(&self) -> Result<Option<String>, Stopped> {
         let list = tokens::current(self.client).map_err(|failure| match failure.exit {
+            Exit::NotReachable if self.is_local() => Stopped::Temporarily(failure.hint(WITHOUT_QUORUM)),
             Exit::NotReachable => Stopped::Temporarily(failure),
             _ => Stopped::Permanently(failure),
         })?;
@@ -121,11 +166,13 @@ impl Backup<'_> {
 }
 
 /// Fails if a restore or a mirror has not finished its copy into the store.
-fn require_whole(client: &Client) -> Result<(), Stopped> {
-    let writer = match client.access() {
-        Ok(mode) => mode.writer,
-        // An older server has no access mode, and a member without a quorum can still be backed up with local reads.
-        Err(error) if matches!(error.code(), Some("no-such-route" | "no-leader")) => None,
+fn require_whole(client: &Client) -> Result<Mode, Stopped> {
+    let (mode, writer) = match client.access() {
+        Ok(access) => (Mode::Known, access.writer),
+        // An older server has no access mode.
+        Err(error) if error.code() == Some("no-such-route") => (Mode::Known, None),
+        // A member without a quorum can still be backed up with local reads.
+        Err(error) if error.code() == Some("no-leader") => (Mode::Unknown, None),
         Err(error) => return Err(error.into()),
     };
     let has_restore_key = client.get(RESTORE_KEY)?.is_some();
@@ -133,7 +180,7 @@ fn require_whole(client: &Client) -> Result<(), Stopped> {
 
     match incomplete_copy(writer.as_deref(), has_restore_key, mirror_value.as_deref()) {
         Some(reason) => Err(kvd_backup::Error::IncompleteStore(reason).into()),
-        None => Ok(()),
+        None => Ok(mode),
     }
 }
 
