@@ -19,7 +19,9 @@ pub enum ClusterError {
 
 pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> ClusterError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ClusterError::NotLeader,
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)) => {
+            ClusterError::NotLeader
+        }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
             ClusterError::Stopped("it has lost the leadership, and the change may still take effect".to_owned())
         }

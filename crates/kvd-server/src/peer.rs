@@ -98,16 +98,19 @@ pub(crate) async fn serve(
             Ok(rpc::serve(incoming, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
         }
         Purpose::Rest(client) => {
+            let term = client.term;
             let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;
             let transport = stream.transport().clone();
             let client = services.rest.client_state(ConnectionInfo::forwarded(client, &stream)?, &timer, false);
-            transport.drive(pin!(rest::serve(&services.rest, stream, &client, &stopping))).await
+            let serving = pin!(rest::serve(&services.rest, stream, &client, &stopping));
+            transport.drive(pin!(member.cluster().confine(term, serving))).await
         }
         Purpose::Resp(client) => {
             let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;
             let transport = stream.transport().clone();
             let info = ConnectionInfo::forwarded(client, &stream)?;
-            Ok(transport.drive(pin!(resp::serve(&services.resp, stream, &info, &timer, &stopping))).await?)
+            let serving = pin!(resp::serve(&services.resp, stream, &info, &timer, &stopping));
+            Ok(transport.drive(pin!(member.cluster().confine(info.term, serving))).await?)
         }
     }
 }

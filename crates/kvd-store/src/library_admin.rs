@@ -52,8 +52,6 @@ pub struct LibraryOrigin<'a> {
     pub principal: &'a Principal,
     /// The name under which the request may write to a read-only store.
     pub writer: Option<&'a str>,
-    /// The term in which another member has forwarded the request.
-    pub forwarded_term: Option<u64>,
 }
 
 fn libraries_of(store: &Store) -> &Arc<Libraries> {
@@ -107,7 +105,7 @@ pub fn change_libraries<'a>(
         match store.group() {
             None => change_locally(store, &change, lock).await?,
             Some(group) => {
-                replicate(store, &group.member, &change, origin.forwarded_term).await?;
+                replicate(store, &group.member, &change).await?;
                 drop(lock);
                 wait_for_nodes(store).await;
             }
@@ -133,12 +131,7 @@ async fn change_locally(
 }
 
 /// Proposes a change until it has taken effect, or has become invalid.
-async fn replicate(
-    store: &Store,
-    member: &Member,
-    change: &Arc<LibraryChange>,
-    forwarded_term: Option<u64>,
-) -> Result<(), LibraryError> {
+async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) -> Result<(), LibraryError> {
     // All attempts have the same ID, so it does not matter which of them succeeds.
     let id = fastrand::u64(..);
     let deadline = Instant::now() + LEADER_TIMEOUT;
@@ -148,8 +141,7 @@ async fn replicate(
 
     loop {
         // In a later term, the sender may have given up, and `history` may contain the change that its client has made since.
-        let has_term_ended = forwarded_term.is_some_and(|term| member.cluster().term() > term);
-        if has_term_ended || Instant::now() >= deadline {
+        if member.cluster().has_forwarded_term_ended() || Instant::now() >= deadline {
             return Err(failure.into());
         }
 

@@ -20,7 +20,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use openraft::{ChangeMembers, RaftMetrics};
+use openraft::{ChangeMembers, Precondition, RaftMetrics};
 use tokio::time::timeout;
 use tracing::info;
 
@@ -28,7 +28,7 @@ use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::error::{ClusterError, refused};
 use crate::membership::joining::{CATCHING_UP, NOT_LISTED, ask_leader};
 use crate::protocol::control::{ControlEntry, LEVEL, Peer};
-use crate::protocol::types::{Proposal, Types};
+use crate::protocol::types::{LogId, Proposal, Types};
 use crate::protocol::wire::{Enter, PeerRequest, ResponseBody};
 
 /// How long one join request waits for the learner to catch up. A learner that is reachable may then retry.
@@ -208,7 +208,10 @@ impl Cluster {
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
             self.heartbeats.prepare_write().await;
-            self.raft.change_membership(change, false).await
+            let precondition = self.required_term().map(|term| Precondition::CommittedLeaderId {
+                committed_leader_id: *LogId::new_term_index(term, 0).committed_leader_id(),
+            });
+            self.raft.change_membership_if(change, false, precondition).await
         });
         let changed =
             changed.await.map_err(|_| ClusterError::Stopped("the change did not commit in time".to_owned()))?;

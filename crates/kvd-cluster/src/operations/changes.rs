@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{Fatal, RaftError};
 use openraft::metrics::WaitError;
 use openraft::raft::VoteRequest;
 use openraft::{RaftMetrics, Vote};
@@ -19,7 +21,7 @@ use crate::protocol::layout::Layout;
 use crate::protocol::types::{Proposal, Types};
 use crate::protocol::wire::{PeerRequest, ResponseBody};
 use crate::raft::machine::Raft;
-use crate::raft::proposer::COMMIT_TIMEOUT;
+use crate::raft::proposer::{COMMIT_TIMEOUT, in_term};
 
 /// How long a leadership transfer waits for its target to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,9 +33,11 @@ impl Cluster {
         Box::pin(async move {
             match self.leader() {
                 None => Err(ClusterError::NotLeader),
+                Some(_) if self.has_forwarded_term_ended() => Err(ClusterError::NotLeader),
                 Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
                 Some((id, leader)) => {
-                    let request = PeerRequest::Tokens(tokens, Some(self.term()));
+                    let term = self.required_term().unwrap_or_else(|| self.term());
+                    let request = PeerRequest::Tokens(tokens, Some(term));
                     match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
                         Ok(ResponseBody::Done) => Ok(()),
                         Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
@@ -61,7 +65,13 @@ impl Cluster {
 
     pub(crate) async fn commit_control_entry(&self, entry: ControlEntry) -> Result<(), ClusterError> {
         self.heartbeats.prepare_write().await;
-        let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(entry.entry([]), None))).await;
+        let option = self.required_term().map(in_term).unwrap_or_default();
+        let writing = async {
+            let mut results = self.raft.client_write_many([Proposal::new(entry.entry([]), None)], option).await?;
+            results.next().await.unwrap_or(Err(Fatal::Stopped))?.map_err(RaftError::APIError)
+        };
+
+        let written = timeout(COMMIT_TIMEOUT, writing).await;
         let written = written.map_err(|_| ClusterError::Stopped("the change did not commit in time".to_owned()))?;
         written.map(drop).map_err(|error| refused(&error))
     }

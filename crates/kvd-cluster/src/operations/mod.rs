@@ -6,6 +6,7 @@
 //! | `catch_up` | Replaces a follower's store with the leader's snapshot |
 //! | `changes` | Leadership transfers, token changes and placement changes |
 //! | `compaction` | Log compaction |
+//! | `forwarded` | Confines the changes of a forwarded request to its term |
 //! | `read_quorum` | Confirms reads without a lock |
 //! | `records` | The records of cross-partition writes |
 //! | `requests` | Handles the requests of other members |
@@ -14,6 +15,7 @@ mod acknowledgements;
 mod catch_up;
 mod changes;
 mod compaction;
+mod forwarded;
 pub(crate) mod read_quorum;
 pub(crate) mod records;
 pub(crate) mod requests;

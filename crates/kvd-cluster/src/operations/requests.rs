@@ -117,15 +117,11 @@ impl Cluster {
                 Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Tokens(tokens, term) => {
-                // The sender may have given up, and a later change may have succeeded since. Wait first, so that the term
-                // cannot change between the check and the proposal.
-                self.heartbeats.prepare_write().await;
-                if term.is_some_and(|term| term < self.term()) {
-                    return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
-                }
-
-                match Box::pin(self.commit_tokens(tokens)).await {
+                match self.confine(term, Box::pin(self.commit_tokens(tokens)).as_mut()).await {
                     Ok(()) => ResponseBody::Done,
+                    Err(ClusterError::NotLeader) if term.is_some_and(|term| term < self.term()) => {
+                        return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
+                    }
                     Err(error) => self.redirect(&error)?,
                 }
             }

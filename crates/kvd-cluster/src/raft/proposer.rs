@@ -327,7 +327,7 @@ impl Wakeups {
 }
 
 /// Returns the option with which Raft accepts a write only from the leader of `term`.
-fn in_term(term: u64) -> WriteOption<Types> {
+pub(crate) fn in_term(term: u64) -> WriteOption<Types> {
     WriteOption::expect_leader(*LogId::new_term_index(term, 0).committed_leader_id())
 }
 

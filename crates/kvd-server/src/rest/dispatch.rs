@@ -80,7 +80,10 @@ pub(super) async fn serve(
             let answered =
                 within_term(service, term, pin!(answer(service, head, &mut body, is_newest, connection, client))).await;
             let has_leader_changed = answered.as_ref().is_err_and(Problem::is_no_leader)
-                && (head.method.is_safe() || wait.is_some() || delays_transfer(service, head));
+                && (head.method.is_safe()
+                    || wait.is_some()
+                    || delays_transfer(service, head)
+                    || is_outdated_change(service, head));
             let is_read = inspected.is_read(&body);
 
             if has_leader_changed && term.is_some() {
@@ -173,6 +176,11 @@ fn delays_transfer(service: &Service, head: &RequestHead<'_>) -> bool {
         && !head.is_long_write()
 }
 
+/// Returns whether a request changes something other than keys, and was forwarded in a term that has ended.
+fn is_outdated_change(service: &Service, head: &RequestHead<'_>) -> bool {
+    !head.is_about_keys() && service.server.member().is_some_and(|member| member.cluster().has_forwarded_term_ended())
+}
+
 /// Executes a request on this server. `is_newest` means that this follower has reached the read index.
 async fn answer(
     service: &Service,
@@ -212,7 +220,7 @@ async fn answer(
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
         let body = (incoming, &**connection.timer);
         if let Some(operation) = FunctionsRequest::of(head) {
-            let serve = || functions::serve(service, operation, &request, body, principal, client.info.term);
+            let serve = || functions::serve(service, operation, &request, body, principal);
             return Ok(boxed(serve).await?.map(buffered));
         }
         let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);

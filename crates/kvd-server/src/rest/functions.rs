@@ -26,7 +26,6 @@ pub(super) async fn serve(
     request: &Request<'_>,
     (body, timer): (&mut RequestBody, &ConnectionTimer),
     mut principal: Rc<Principal>,
-    forwarded_term: Option<u64>,
 ) -> Result<Response, Problem> {
     let server = &*service.server;
     principal.authorize(if operation == FunctionsRequest::List { &Access::Transaction } else { &Access::Libraries })?;
@@ -53,7 +52,7 @@ pub(super) async fn serve(
     charge.reserve(BYTES_FACTOR * text.len() + LIBRARY_OVERHEAD_BYTES * commas).await?;
     let sources = Vec::from_iter(parse(&text)?.sources);
 
-    let origin = LibraryOrigin { principal: &principal, writer: request.writer, forwarded_term };
+    let origin = LibraryOrigin { principal: &principal, writer: request.writer };
     match load(server, store, origin, sources, policy).await {
         Ok(_) => Ok(request.response_builder.done()),
         Err(LibraryError::Refused(why)) => Err(refused(why)),

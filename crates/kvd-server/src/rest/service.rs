@@ -16,7 +16,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::RequestHead;
 use kvd_rest::response::HeaderLines;
-use kvd_store::{Charge, Guards, Principal, Store};
+use kvd_store::{Charge, Guards, Principal};
 use kvd_types::output::Output;
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
 use tokio::time::Instant;
@@ -192,7 +192,8 @@ impl Service {
     /// Keeps the bytes that have been read from `body`, if a change of leader can make this server forward the request.
     #[inline]
     pub(super) fn keep_body(&self, body: &mut RequestBody, read: &Bytes) {
-        if self.worker.store().is_some_and(Store::confirms_reads) {
+        let is_forwarded = || self.server.member().is_some_and(|member| member.cluster().forwarded_term().is_some());
+        if self.worker.store().is_some_and(|store| store.confirms_reads() || !store.has_keys() && is_forwarded()) {
             *body = RequestBody::Kept(read.clone());
         }
     }

@@ -3,6 +3,7 @@
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -335,7 +336,7 @@ impl Partitioned {
             return RpcOutcome::LaterTerm(at.group.member.cluster().term());
         }
 
-        let done = blocking::with_guard(latch, run(&at)).await;
+        let done = at.group.member.cluster().confine(term, pin!(blocking::with_guard(latch, run(&at)))).await;
         done.map_or(RpcOutcome::Elsewhere(None), RpcOutcome::Done)
     }
 
@@ -405,7 +406,7 @@ fn known_term(node: &Node, group: Group) -> u64 {
 }
 
 async fn exchange(node: &Node, pool: &RpcPool, address: &str, request: Vec<u8>) -> Result<Vec<u8>, Failed> {
-    let mut lost = std::pin::pin!(node.wait_until_lost(address));
+    let mut lost = pin!(node.wait_until_lost(address));
     let connection = tokio::select! {
         biased;
         () = &mut lost => return Err(Failed::NoLeader),

@@ -41,7 +41,7 @@ pub(crate) async fn remove_member(member: Option<&Member>, id: u64) -> Result<()
         return Err(StoreError::MembersUnchanged(why));
     }
 
-    let removed = member.runtime().spawn(async move { cluster.remove(id).await });
+    let removed = member.runtime().spawn(member.cluster().delegate(async move { cluster.remove(id).await }));
     match tokio::time::timeout(LEADER_TIMEOUT, removed).await {
         Ok(Ok(Ok(()))) => Ok(()),
         Ok(Ok(Err(refused))) => Err(StoreError::MembersUnchanged(refused.to_string())),

@@ -1,7 +1,8 @@
 //! Connects a follower to the leader on behalf of a client, and confines that client's writes to one term.
 //!
 //! A follower gives up a request when the leader changes, and its client may then write again. A forwarded write therefore
-//! carries the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model.
+//! carries the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model. Changes of
+//! anything but keys are checked when Raft appends them (see [`kvd_cluster::Cluster::confine`]).
 
 use futures_util::future::BoxFuture;
 use kvd_cluster::{Client, Outgoing, Peer, Purpose};

@@ -314,7 +314,7 @@ impl Member {
             // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
             // "outcome unknown".
             let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
-            match self.handle.spawn(changing).await {
+            match self.handle.spawn(self.cluster.delegate(changing)).await {
                 Ok(Ok(Ok(()))) => Ok(()),
                 Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(StoreError::NoLeader),
                 Ok(Ok(Err(refused @ ClusterError::Members(_)))) => {

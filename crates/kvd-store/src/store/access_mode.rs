@@ -72,6 +72,13 @@ impl Store {
                 }
                 Store::Replicated(replicated) => replicated.set_read_only(mode.as_ref()).await,
                 Store::Partitioned(store) => {
+                    // The partitions have other terms, so they cannot detect that the sender of this request has given up.
+                    let nodes = &store.node.cluster;
+                    if nodes.forwarded_term().is_some()
+                        && (!self.confirm_leadership().await || nodes.has_forwarded_term_ended())
+                    {
+                        return Err(StoreError::NoLeader);
+                    }
                     partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
                 }
             };

@@ -55,8 +55,7 @@ pub(super) async fn change(session: &mut Session<'_>, command: Function<'_>) -> 
 /// Applies a change, and returns the names of the libraries that it has loaded.
 async fn apply(session: &Session<'_>, store: &Store, command: Function<'_>) -> Result<Vec<String>, LibraryError> {
     let Context { principal, writer, .. } = session.context();
-    let forwarded_term = session.origin.and_then(|origin| origin.info.term);
-    let origin = LibraryOrigin { principal, writer, forwarded_term };
+    let origin = LibraryOrigin { principal, writer };
     let policy_of = |policy| match policy {
         Policy::Append => LibraryPolicy::Append,
         Policy::Replace => LibraryPolicy::Replace,
