@@ -272,13 +272,12 @@ impl Member {
         let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    /// Waits until this member has been the leader and has lost leadership.
-    pub async fn wait_leadership_lost(&self) {
+    /// Waits until this member is the leader.
+    pub async fn wait_leadership(&self) {
         // This fails only if the member has stopped, and then the server is about to stop too.
         if self.leader.clone().wait_for(|leader| *leader == Leader::Local).await.is_err() {
             pending().await
         }
-        self.wait_leader_change(None).await;
     }
 
     /// Waits until this member has known a leader, and has then been without one for longer than an election takes.

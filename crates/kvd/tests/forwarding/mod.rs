@@ -1,5 +1,6 @@
 //! Tests of the requests that one member passes to another, and of connections that outlive a leader.
 
+mod blocking;
 mod changes;
 mod loading;
 mod reads;

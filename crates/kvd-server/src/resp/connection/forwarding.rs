@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kvd_cluster::Leader;
 use kvd_engine::Position;
 use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
@@ -160,10 +161,12 @@ impl Connection<'_> {
     }
 
     /// Waits for any leadership transfer in progress, and delays the next one until [`Connection::release_admission`].
+    /// Afterwards, `must_move` reflects every transfer that has ended.
     pub(super) async fn admit(&mut self) {
         let Some(member) = self.session.server.member() else { return };
 
         self.admission = Some(member.admit().await);
+        self.mobility.catch_up(|| member.leader() == Leader::Local).await;
         self.mobility.is_admitted.set(true);
     }
 

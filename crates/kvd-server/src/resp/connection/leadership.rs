@@ -24,6 +24,8 @@ pub(super) struct Mobility {
     pub(super) must_move: Cell<bool>,
     /// Whether the connection has an admission, so that it may be in the middle of a request.
     pub(super) is_admitted: Cell<bool>,
+    /// Whether [`follow_leadership`] has seen this member as the leader, and has not seen that leadership end.
+    expects_leadership: Cell<bool>,
 }
 
 impl Mobility {
@@ -34,6 +36,13 @@ impl Mobility {
     /// Waits until the connection must move. No waker is needed, because the task that sets the flag then polls this future.
     pub(super) async fn wait_for_move(&self) {
         poll_fn(|_| if self.must_move() { Poll::Ready(()) } else { Poll::Pending }).await
+    }
+
+    /// Waits until [`follow_leadership`] has reacted to a loss of the leadership that has already happened. A change of leader
+    /// wakes its waiters one after another, so a transfer can end and admit this connection before its own notification arrives.
+    /// That notification wakes the task, so no waker is needed.
+    pub(super) async fn catch_up(&self, is_leader: impl Fn() -> bool) {
+        poll_fn(|_| if self.expects_leadership.get() && !is_leader() { Poll::Pending } else { Poll::Ready(()) }).await
     }
 }
 
@@ -86,7 +95,11 @@ pub(super) async fn follow_leadership(
         }
 
         loop {
-            member.wait_leadership_lost().await;
+            member.wait_leadership().await;
+            mobility.expects_leadership.set(true);
+            member.wait_leader_change(None).await;
+            mobility.expects_leadership.set(false);
+
             if backend.is_partitioned() || mobility.is_pinned.get() || !member.is_handing_over() {
                 return;
             }
@@ -108,5 +121,22 @@ pub(super) async fn follow_leadership(
         () = must_close => Ok(()),
         () = has_outlived_term => Ok(()),
         served = serving => served,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_connection_waits_only_for_a_loss_of_the_leadership_that_it_has_not_seen() {
+        for (expects_leadership, is_leader, waits) in
+            [(true, false, true), (true, true, false), (false, false, false), (false, true, false)]
+        {
+            let mobility = Mobility { expects_leadership: Cell::new(expects_leadership), ..Mobility::default() };
+            assert_eq!(mobility.catch_up(|| is_leader).now_or_never().is_none(), waits);
+        }
     }
 }
