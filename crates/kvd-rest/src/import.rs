@@ -193,6 +193,11 @@ impl ImportReader {
         ImportReader { target, ..self }
     }
 
+    /// Returns the database that receives all items, or `None` if each item keeps its own database.
+    pub fn target(&self) -> Option<Database> {
+        self.target
+    }
+
     pub fn mode(&self) -> ImportMode {
         self.import.mode
     }

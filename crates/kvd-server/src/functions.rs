@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_script::{Digest, Failure, Halt, Host, Interpreter, Pool, Registration, library_name};
 use kvd_store::{
-    Function, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store, change_libraries,
+    AuditSubject, Function, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store,
+    change_libraries, loaded_libraries,
 };
 
 use crate::script_log::ScriptLog;
@@ -24,21 +25,24 @@ pub(crate) async fn load(
     sources: Vec<Vec<u8>>,
     policy: LibraryPolicy,
 ) -> Result<Vec<String>, LibraryError> {
-    load_from(server, store, origin, Box::new(|| Ok(sources)), policy).await
+    let requested = loaded_libraries(sources.iter().filter_map(|source| library_name(source).ok()), policy);
+    load_from(server, store, origin, requested, Box::new(|| Ok(sources)), policy).await
 }
 
-/// Works like [`load`], but has `read` produce the sources on a blocking thread, once the client is authorized.
+/// Works like [`load`], but has `read` produce the sources on a blocking thread, once the client is authorized. For
+/// `requested`, see [`change_libraries`].
 pub(crate) async fn load_from(
     server: &ServerState,
     store: &Store,
     origin: LibraryOrigin<'_>,
+    requested: AuditSubject,
     read: Box<dyn FnOnce() -> Result<Vec<Vec<u8>>, String> + Send>,
     policy: LibraryPolicy,
 ) -> Result<Vec<String>, LibraryError> {
     let time_max = server.config.script.time_max;
     let prepare = move || Ok(LibraryChange::Add(compile_all(read()?, time_max)?, policy));
 
-    let change = change_libraries(store, origin, Box::new(prepare)).await?;
+    let change = change_libraries(store, origin, requested, Box::new(prepare)).await?;
     let LibraryChange::Add(libraries, _) = &*change else { unreachable!("the change adds libraries") };
     Ok(libraries.iter().map(|library| library.name.clone()).collect())
 }

@@ -6,6 +6,8 @@ use kvd_types::{
     Check, Command, Condition, Database, Databases, Key, Modify, Partitions, Rule, Transaction, Ttl, slot,
 };
 
+use crate::audit::AuditSubject;
+
 /// The data or control that a request needs, independent of the protocol.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
@@ -35,8 +37,8 @@ pub enum Access<'a> {
     Scan(Database, &'a [u8]),
     /// Count the keys of a database.
     Count,
-    /// Import a file. Each key is authorized as it is read.
-    Import,
+    /// Import a file, into one database or into those that it names. Each key is authorized as it is read.
+    Import(Option<Database>),
     DeletePrefix(&'a Key<'a>),
     Swap(Databases),
     /// Publish to a channel. A reserved channel carries the store's own notifications.
@@ -51,13 +53,13 @@ pub enum Access<'a> {
         is_reserved: bool,
     },
     /// Change the function libraries, which all clients run.
-    Libraries,
+    Libraries(&'a AuditSubject),
     /// Read counters, sizes and limits.
     Stats,
     /// Read the settings, or list other clients' connections.
     Settings,
     /// Perform the named administrative action.
-    Control(&'static str),
+    Control(&'static str, &'a AuditSubject),
 }
 
 /// Where a request must be executed.

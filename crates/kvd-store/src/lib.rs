@@ -12,7 +12,7 @@
 //! | `backend` | The state that all threads share: opening, status, Sentinel discovery and shutdown |
 //! | `waiting` | The queueing of clients that wait for members |
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
-//! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
+//! | `auth`, `token_admin`, `watch_guard`, `audit` | Tokens, permissions and the audit log |
 //! | `libraries`, `library_admin` | Function libraries, and their changes |
 //! | `budget` | The memory that clients make the server hold |
 //! | `timing` | Histograms, and the durations of fsyncs, Raft commits and snapshots |
@@ -22,6 +22,7 @@
 #![recursion_limit = "256"]
 
 mod access;
+mod audit;
 mod auth;
 mod backend;
 pub mod blocking;
@@ -49,8 +50,9 @@ mod waiting;
 mod watch_guard;
 
 pub use self::access::{Access, Route};
+pub use self::audit::{AUDIT, AuditSubject};
 pub use self::auth::authenticate::{Auth, AuthCache, Authentication, Authenticator};
-pub use self::auth::authorize::{AUDIT, AuthenticatedUser, Principal};
+pub use self::auth::authorize::{AuthenticatedUser, Principal};
 pub use self::auth::failures::RepeatedFailure;
 pub use self::auth::tokens;
 pub use self::auth::tokens::file::{check_name, parse_tokens};
@@ -75,7 +77,8 @@ pub use self::libraries::Libraries;
 pub use self::libraries::catalog::{Catalog, Function, Library, LibraryChange, LibraryPolicy};
 pub use self::libraries::stored::{read_libraries, replicated_libraries, write_libraries};
 pub use self::library_admin::{
-    LibraryError, LibraryOrigin, change_libraries, confirm_libraries, list_libraries, must_confirm_function,
+    LibraryError, LibraryOrigin, change_libraries, confirm_libraries, list_libraries, loaded_libraries,
+    must_confirm_function,
 };
 pub use self::local::export::Chunk;
 pub use self::local::optimistic::Optimistic;

@@ -17,11 +17,12 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep_until, timeout};
 
 use crate::access::Access;
+use crate::audit::AuditSubject;
 use crate::auth::authorize::Principal;
 use crate::blocking;
 use crate::error::StoreError;
 use crate::libraries::Libraries;
-use crate::libraries::catalog::{Catalog, LibraryChange};
+use crate::libraries::catalog::{Catalog, LibraryChange, LibraryPolicy};
 use crate::libraries::stored::replicated_text;
 use crate::replicated::member::{LEADER_TIMEOUT, Member};
 use crate::store::Store;
@@ -85,23 +86,27 @@ pub async fn confirm_libraries(store: &Store) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Authorizes a change, has `prepare` produce it on a blocking thread, and applies it atomically and durably.
+/// Authorizes a change, has `prepare` produce it on a blocking thread, and applies it atomically and durably. The audit
+/// line names `requested` if the change fails before its libraries are known.
 pub fn change_libraries<'a>(
     store: &'a Store,
     origin: LibraryOrigin<'a>,
+    requested: AuditSubject,
     prepare: Box<dyn FnOnce() -> Result<LibraryChange, String> + Send>,
 ) -> LocalBoxFuture<'a, Result<Arc<LibraryChange>, LibraryError>> {
     Box::pin(async move {
-        origin.principal.authorize(&Access::Libraries).map_err(StoreError::from)?;
-        let lock = Arc::clone(&libraries_of(store).changing).lock_owned().await;
-        let mode = store.read_only(origin.principal).await?;
-        if !ReadOnly::admits(mode.as_ref(), origin.writer) {
-            return Err(StoreError::from(ReadOnly::refusal(mode.as_ref())).into());
-        }
+        origin.principal.authorize_unread(&Access::Libraries(&requested)).map_err(StoreError::from)?;
+        let prepared = prepare_change(store, origin, prepare).await;
+        let subject = match &prepared {
+            Ok((LibraryChange::Add(libraries, policy), _)) => {
+                loaded_libraries(libraries.iter().map(|library| &library.name), *policy)
+            }
+            _ => requested,
+        };
+        origin.principal.authorize(&Access::Libraries(&subject)).map_err(StoreError::from)?;
 
-        // A blocking thread continues if the client goes away, so it must hold the lock.
-        let (change, lock) = blocking::run(move |_| (prepare(), lock)).await?;
-        let change = Arc::new(change.map_err(LibraryError::Refused)?);
+        let (change, lock) = prepared?;
+        let change = Arc::new(change);
         match store.group() {
             None => change_locally(store, &change, lock).await?,
             Some(group) => {
@@ -112,6 +117,29 @@ pub fn change_libraries<'a>(
         }
         Ok(change)
     })
+}
+
+/// Returns the subject in the audit log of a change that loads the libraries with these names.
+pub fn loaded_libraries(names: impl Iterator<Item = impl AsRef<[u8]>>, policy: LibraryPolicy) -> AuditSubject {
+    let loaded = AuditSubject::list(names.map(|name| AuditSubject::named("library", name)));
+    if policy == LibraryPolicy::Flush { AuditSubject::LIBRARIES.join("replaced by", &loaded) } else { loaded }
+}
+
+/// Takes the lock for changes, checks the access mode, and runs `prepare`.
+async fn prepare_change(
+    store: &Store,
+    origin: LibraryOrigin<'_>,
+    prepare: Box<dyn FnOnce() -> Result<LibraryChange, String> + Send>,
+) -> Result<(LibraryChange, OwnedMutexGuard<()>), LibraryError> {
+    let lock = Arc::clone(&libraries_of(store).changing).lock_owned().await;
+    let mode = store.read_only(origin.principal).await?;
+    if !ReadOnly::admits(mode.as_ref(), origin.writer) {
+        return Err(StoreError::from(ReadOnly::refusal(mode.as_ref())).into());
+    }
+
+    // A blocking thread continues if the client goes away, so it must hold the lock.
+    let (change, lock) = blocking::run(move |_| (prepare(), lock)).await?;
+    Ok((change.map_err(LibraryError::Refused)?, lock))
 }
 
 async fn change_locally(

@@ -11,7 +11,10 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::blocking;
+use crate::access::Access;
+use crate::audit::AuditSubject;
 use crate::auth::authenticate::Auth;
+use crate::auth::authorize::Principal;
 use crate::auth::tokens::copy::stale_file_warning;
 use crate::auth::tokens::file::{parse_tokens, to_text};
 use crate::auth::tokens::replicated::{created, revoked};
@@ -76,16 +79,20 @@ pub fn check_token_file<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<
 }
 
 /// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
-/// server is standalone, or there is no leader.
+/// server is standalone, or there is no leader. Each token gets an audit line.
 pub fn create_tokens<'a>(
     store: &'a Store,
     auth: &'a Auth,
+    principal: &'a Principal,
     text: &'a [u8],
 ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
     Box::pin(async move {
+        let text = decode_utf8(text).map_err(|error| error.to_string());
+        let tokens = text.and_then(|text| parse_tokens(&text).map_err(|error| format!("{error:#}")));
+        authorize_creation(principal, tokens.as_deref().unwrap_or_default())?;
+
         let member = member(store)?;
-        let text = decode_utf8(text).map_err(|error| StoreError::BadTokens(error.to_string()))?;
-        let tokens = parse_tokens(&text).map_err(|error| StoreError::BadTokens(format!("{error:#}")))?;
+        let tokens = tokens.map_err(StoreError::BadTokens)?;
 
         let authenticator = auth.current();
         if !authenticator.requires_auth() {
@@ -98,6 +105,17 @@ pub fn create_tokens<'a>(
 
         change(store, member, created(&tokens)).await
     })
+}
+
+fn authorize_creation(principal: &Principal, tokens: &[Token]) -> Result<(), StoreError> {
+    let authorize = |subject| principal.authorize(&Access::Control("create token", &subject));
+    if tokens.is_empty() {
+        authorize(AuditSubject::unread("tokens"))?;
+    }
+    for token in tokens {
+        authorize(AuditSubject::named("token", &token.name))?;
+    }
+    Ok(())
 }
 
 /// Revokes a token. Fails if it does not exist or is the last one.

@@ -6,7 +6,7 @@ use kvd_redis::glob;
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Naming, Plan};
 use kvd_resp::error::{RespError, shown};
 use kvd_resp::events;
-use kvd_store::{Access, Partition};
+use kvd_store::{Access, AuditSubject, Partition};
 use kvd_types::{Database, Databases};
 
 pub(crate) const NO_SWAP: &str = "\
@@ -34,8 +34,8 @@ pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -
         Action::RandomKey => Access::Scan(database, b""),
         Action::DbSize => Access::Count,
         Action::SwapDb(first, second) => Access::Swap(Databases::from(*first).with(*second)),
-        Action::Function(command) if command.changes_libraries() => Access::Libraries,
-        Action::ScriptFlush => Access::Control("script flush"),
+        Action::Function(command) if command.changes_libraries() => Access::Libraries(&AuditSubject::LIBRARIES),
+        Action::ScriptFlush => Access::Control("script flush", &AuditSubject::SCRIPTS),
         Action::Publish { channel, .. } => publishing(channel),
         _ => Access::Connection,
     }

@@ -7,6 +7,7 @@ use kvd_redis::glob;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_resp::events::Events;
+use kvd_store::AuditSubject;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 
@@ -127,4 +128,15 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agre
         entries.extend(changed.map(|entry| (entry.to_owned(), Some(format!("{COMMENT}{text}")))));
     }
     Ok(entries)
+}
+
+/// Returns the subject of CONFIG SET in the audit log. An unknown name is omitted, because it may be a misplaced value.
+pub(crate) fn audit_subject(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> AuditSubject {
+    let settings = settings(server);
+    AuditSubject::list(pairs.iter().map(|(name, _)| {
+        match settings.iter().find(|(setting, _)| name.eq_ignore_ascii_case(setting.as_bytes())) {
+            Some((setting, _)) => AuditSubject::named("setting", setting),
+            None => AuditSubject::fixed("an unknown setting"),
+        }
+    }))
 }

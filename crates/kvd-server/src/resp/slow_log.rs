@@ -3,7 +3,7 @@
 use kvd_redis::Diagnostics;
 use kvd_resp::encode::Output;
 use kvd_rest::activity::SlowEntry;
-use kvd_store::{Access, Principal};
+use kvd_store::{Access, AuditSubject, Principal};
 
 use crate::activity::Protocol;
 use crate::state::ServerState;
@@ -21,7 +21,7 @@ pub(crate) fn answer(output: &mut Output, server: &ServerState, principal: &Prin
         }
         Diagnostics::SlowLogLen => output.count(slow_log.len()),
         Diagnostics::SlowLogReset => {
-            if principal.authorize(&Access::Control("reset slow log")).is_ok() {
+            if principal.authorize(&Access::Control("reset slow log", &AuditSubject::SERVER)).is_ok() {
                 slow_log.clear();
             } else {
                 slow_log.clear_readable(principal);

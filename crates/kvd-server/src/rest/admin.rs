@@ -9,9 +9,10 @@ use kvd_rest::problem::Problem;
 use kvd_rest::request::RequestKind;
 use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{
-    Access, AuthenticatedUser, Backend, Principal, StoreError, create_tokens, list_tokens, locked, revoke_token,
+    Access, AuditSubject, AuthenticatedUser, Backend, Principal, StoreError, create_tokens, list_tokens, locked,
+    revoke_token,
 };
-use kvd_types::{Grant, Limit};
+use kvd_types::{Grant, Limit, ReadOnly};
 use tokio::sync::oneshot;
 
 use super::activity::{self, Caller};
@@ -39,30 +40,15 @@ pub(super) async fn serve(
     caller: Caller<'_>,
 ) -> Result<Response, Problem> {
     let server = &*service.server;
-    let access = match operation {
+    match operation {
         RequestKind::OpenApi => return Ok(builder.openapi()),
         RequestKind::Options => return Ok(builder.options()),
         RequestKind::Healthz => return Ok(builder.probe(None)),
         RequestKind::Readyz => return readiness(server, &principal, builder, Probe::Plain).await,
         RequestKind::Synced => return readiness(server, &principal, builder, Probe::Synced).await,
         RequestKind::Readable => return readiness(server, &principal, builder, Probe::Reads).await,
-        RequestKind::Lead(_) => Access::Control("lead"),
-        RequestKind::Remove(_) => Access::Control("remove"),
-        RequestKind::CreateTokens => Access::Control("create token"),
-        RequestKind::RevokeToken(_) => Access::Control("revoke token"),
-        RequestKind::Snapshot { .. } => Access::Control("snapshot"),
-        RequestKind::Reload => Access::Control("reload"),
-        RequestKind::Stats | RequestKind::Metrics | RequestKind::Info | RequestKind::Whoami => Access::Stats,
-        RequestKind::Cluster | RequestKind::Health | RequestKind::Partitions => Access::Stats,
-        RequestKind::Activity(ActivityRequest::ClearSlow, _) => Access::Control("reset slow log"),
-        RequestKind::Activity(ActivityRequest::CloseClient(_), _) => Access::Control("close client"),
-        RequestKind::Activity(ActivityRequest::Clients(_), _) => Access::Settings,
-        RequestKind::Activity(..) => Access::Stats,
-        RequestKind::Access => Access::Stats,
-        RequestKind::SetAccess => Access::Control("set access mode"),
-        _ => Access::Settings,
-    };
-    principal.authorize(&access)?;
+        _ => authorize(server, &principal, &operation)?,
+    }
 
     let backend = server.backend()?;
     let store = service.worker.store().ok_or_else(|| server.loading())?;
@@ -124,15 +110,16 @@ pub(super) async fn serve(
         RequestKind::CreateTokens => {
             let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
             charge.reserve(TOML_FACTOR * text.len()).await?;
-            // The client may have lost its permission while it sent the body.
-            principal.check_permission(&access)?;
-            create_tokens(store, &server.auth, &text).await.map(|()| builder.done())?
+            create_tokens(store, &server.auth, &principal, &text).await.map(|()| builder.done())?
         }
         RequestKind::Access => builder.access(store.read_only(&principal).await?.as_ref()),
         RequestKind::SetAccess => {
             let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
             charge.reserve(JSON_FACTOR * text.len()).await?;
-            store.set_read_only(&principal, parse_access(&text)?).await.map(|()| builder.done())?
+            let mode = parse_access(&text);
+            let subject = mode.as_ref().map_or(AuditSubject::STORE, |mode| store_in_mode(mode.as_ref()));
+            principal.authorize(&Access::Control("set access mode", &subject))?;
+            store.set_read_only(&principal, mode?).await.map(|()| builder.done())?
         }
         RequestKind::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,
         RequestKind::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,
@@ -152,6 +139,53 @@ pub(super) async fn serve(
         bytes_max.set(bytes_max.get().max(response.body.len()));
     }
     Ok(response)
+}
+
+/// Checks the client's permission. A request with a body is authorized again, and audited, once the body has been read.
+fn authorize(server: &ServerState, principal: &Principal, operation: &RequestKind<'_>) -> Result<(), StoreError> {
+    let control = |action, subject| principal.authorize(&Access::Control(action, &subject));
+    let control_unread = |action, subject| principal.authorize_unread(&Access::Control(action, &subject));
+    let member = |id: Option<u64>| id.map_or(AuditSubject::SERVER, |id| AuditSubject::numbered("member", id));
+
+    let result = match *operation {
+        RequestKind::Lead(id) => control("lead", member(Some(id))),
+        RequestKind::Remove(id) => control("remove", member(Some(id))),
+        RequestKind::CreateTokens => control_unread("create token", AuditSubject::unread("tokens")),
+        RequestKind::RevokeToken(ref name) if server.auth.current().has_name(name.as_bytes()) => {
+            control("revoke token", AuditSubject::named("token", name))
+        }
+        // The client may have sent the token's secret instead of its name.
+        RequestKind::RevokeToken(_) => control("revoke token", AuditSubject::fixed("an unknown token")),
+        RequestKind::Snapshot { .. } => control("snapshot", AuditSubject::SERVER),
+        RequestKind::Reload => control("reload", AuditSubject::SERVER),
+        RequestKind::SetAccess => control_unread("set access mode", AuditSubject::STORE),
+        RequestKind::Activity(ActivityRequest::ClearSlow, id) => control("reset slow log", member(id)),
+        RequestKind::Activity(ActivityRequest::CloseClient(client), id) => {
+            control("close client", AuditSubject::numbered("client", client).join("of", &member(id)))
+        }
+        RequestKind::Activity(ActivityRequest::Clients(_), _) => principal.authorize(&Access::Settings),
+        RequestKind::Stats
+        | RequestKind::Metrics
+        | RequestKind::Info
+        | RequestKind::Whoami
+        | RequestKind::Cluster
+        | RequestKind::Health
+        | RequestKind::Partitions
+        | RequestKind::Activity(..)
+        | RequestKind::Access => principal.authorize(&Access::Stats),
+        _ => principal.authorize(&Access::Settings),
+    };
+    Ok(result?)
+}
+
+/// Returns the subject in the audit log of a change to this access mode.
+fn store_in_mode(mode: Option<&ReadOnly>) -> AuditSubject {
+    let name = if mode.is_some() { "read-only" } else { "read-write" };
+    let subject = AuditSubject::STORE.join("as", &AuditSubject::fixed(name));
+    match mode.and_then(ReadOnly::writer) {
+        Some(writer) => subject.join("with", &AuditSubject::named("writer", writer)),
+        None => subject,
+    }
 }
 
 /// Returns the position of a report that can be large in [`Service::report_bytes_max`].

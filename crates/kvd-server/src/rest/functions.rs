@@ -8,7 +8,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::Request;
 use kvd_rest::response::Response;
-use kvd_store::{Access, Catalog, LibraryError, LibraryOrigin, LibraryPolicy, Principal, list_libraries};
+use kvd_store::{Access, AuditSubject, Catalog, LibraryError, LibraryOrigin, LibraryPolicy, Principal, list_libraries};
 use kvd_types::Limit;
 
 use super::body::RequestBody;
@@ -28,7 +28,11 @@ pub(super) async fn serve(
     mut principal: Rc<Principal>,
 ) -> Result<Response, Problem> {
     let server = &*service.server;
-    principal.authorize(if operation == FunctionsRequest::List { &Access::Transaction } else { &Access::Libraries })?;
+    if operation == FunctionsRequest::List {
+        principal.authorize(&Access::Transaction)?;
+    } else {
+        principal.authorize_unread(&Access::Libraries(&AuditSubject::unread("libraries")))?;
+    }
     let store = service.worker.store().filter(|store| store.is_ready()).ok_or_else(|| server.loading())?;
 
     let policy = match operation {
@@ -50,7 +54,13 @@ pub(super) async fn serve(
     let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
     let commas = text.iter().filter(|byte| **byte == b',').count();
     charge.reserve(BYTES_FACTOR * text.len() + LIBRARY_OVERHEAD_BYTES * commas).await?;
-    let sources = Vec::from_iter(parse(&text)?.sources);
+    let sources = match parse(&text) {
+        Ok(libraries) => Vec::from_iter(libraries.sources),
+        Err(problem) => {
+            principal.authorize(&Access::Libraries(&AuditSubject::unread("libraries")))?;
+            return Err(problem);
+        }
+    };
 
     let origin = LibraryOrigin { principal: &principal, writer: request.writer };
     match load(server, store, origin, sources, policy).await {

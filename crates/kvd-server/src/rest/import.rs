@@ -46,16 +46,8 @@ pub(super) async fn import(
     builder: &ResponseBuilder,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
-    let mut importer = Importer {
-        worker,
-        timer,
-        store,
-        principal,
-        writer,
-        reader,
-        progress: store.begin_import(principal)?,
-        incomplete: None,
-    };
+    let progress = store.begin_import(principal, reader.target())?;
+    let mut importer = Importer { worker, timer, store, principal, writer, reader, progress, incomplete: None };
 
     let mut result = importer.read_all(body).await;
     if let Some(key) = importer.incomplete.take()

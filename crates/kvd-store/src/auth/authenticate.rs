@@ -2,7 +2,7 @@
 //! by the authorization module.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -21,6 +21,7 @@ use super::failures::AuthFailures;
 use super::guesses::GuessLimiter;
 use super::tokens::secret::hash_secret;
 use super::tokens::{Token, Tokens};
+use crate::audit::{self, AuditSubject};
 use crate::auth::tokens::secret::Hash;
 use crate::util::{locked, wall_ms};
 
@@ -72,10 +73,12 @@ impl Auth {
         Ok(Auth { current, replicated: Mutex::default(), failures: AuthFailures::default() })
     }
 
-    /// Loads the settings again, and changes nothing if that fails.
+    /// Loads the settings again, and changes nothing if that fails. Writes an audit line for each token that has changed.
     pub fn reload(&self, own_hosts: &[String], config: &Config) -> anyhow::Result<()> {
         let replicated = locked(&self.replicated);
+        let previous = self.current();
         self.replace(&Authenticator::load(own_hosts, config)?, &replicated);
+        audit_file_changes(&previous, &self.current());
         Ok(())
     }
 
@@ -200,11 +203,34 @@ impl Authenticator {
         (!left.is_zero()).then(|| Authentication { token: Arc::clone(token), until: now + left })
     }
 
+    fn tokens_by_name(&self) -> BTreeMap<&str, &Token> {
+        self.tokens.iter().flat_map(Tokens::all).map(|token| (&*token.name, token)).collect()
+    }
+
     /// Returns whether `name` is `default` or the name of a token.
     pub fn has_name(&self, name: &[u8]) -> bool {
         name == b"default"
             || str::from_utf8(name)
                 .is_ok_and(|name| self.tokens.as_ref().is_some_and(|tokens| tokens.named(name).is_some()))
+    }
+}
+
+/// Writes an audit line for each token that a reload has added, changed or removed. Only the server's owner can change the files.
+fn audit_file_changes(previous: &Authenticator, current: &Authenticator) {
+    let log = |action, name: &str| {
+        audit::log(Principal::Owner.name(), "file", action, &AuditSubject::named("token", name), true);
+    };
+
+    let mut removed = previous.tokens_by_name();
+    for (name, token) in current.tokens_by_name() {
+        match removed.remove(name) {
+            None => log("create token", name),
+            Some(earlier) if earlier != token => log("change token", name),
+            Some(_) => {}
+        }
+    }
+    for name in removed.into_keys() {
+        log("revoke token", name);
     }
 }
 

@@ -6,14 +6,11 @@ use std::sync::Arc;
 
 use kvd_redis::glob;
 use kvd_types::{Command, Database, Databases, Forbidden, Grant, Key, Part};
-use tracing::info;
 
 use super::tokens::Token;
 use crate::access::Access;
+use crate::audit::{self, AuditSubject};
 use crate::auth::tokens::secret::Hash;
-
-/// The log target of audit lines, which are written at every log level.
-pub const AUDIT: &str = "audit";
 
 /// The maximum number of key prefixes listed in a permission error.
 const NAMED_MAX: usize = 8;
@@ -74,15 +71,20 @@ impl Principal {
     #[inline(never)]
     fn check_and_audit(&self, access: &Access<'_>) -> Result<(), Denied> {
         let result = self.check_permission(access);
-        if let Some(action) = audited_action(access) {
+        if let Some((action, subject)) = audited_action(access) {
             let address = match self {
                 Principal::Authenticated(AuthenticatedUser { address: Some(address), .. }) => address.to_string(),
                 _ => "unix".to_owned(),
             };
-            let outcome = if result.is_ok() { "allowed" } else { "refused" };
-            info!(target: AUDIT, token = self.name(), address, action, outcome);
+            audit::log(self.name(), &address, action, &subject, result.is_ok());
         }
         result
+    }
+
+    /// Checks that the client may make a request whose subject is not known yet, and audits only a refusal. The caller must
+    /// call [`Principal::authorize`] once it has read the subject.
+    pub fn authorize_unread(&self, access: &Access<'_>) -> Result<(), Denied> {
+        self.check_permission(access).or_else(|_| self.authorize(access))
     }
 
     /// Checks that the client may make this request, without an audit line. Use this for a check that precedes
@@ -177,8 +179,10 @@ fn allows(token: &Token, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
         }
         Access::Transaction => require(grant.reads_any(), false),
         Access::Scan(database, prefix) => reads(database, prefix),
-        Access::Import => require(grant.writes_any(), true),
-        Access::Libraries => require(Database::all().all(|database| grant.covers(database)) && grant.writes(b""), true),
+        Access::Import(_) => require(grant.writes_any(), true),
+        Access::Libraries(_) => {
+            require(Database::all().all(|database| grant.covers(database)) && grant.writes(b""), true)
+        }
         Access::DeletePrefix(prefix) => writes(prefix),
         Access::Swap(databases) => grant.allows(&Command::ClearDatabases(databases)).map_err(Some),
         // Subscribers trust the reserved channels to carry notifications for any database, so only admins may publish there.
@@ -192,7 +196,7 @@ fn allows(token: &Token, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
             require(grant.reads_any(), false)
         }
         Access::Subscribe { name, is_pattern, .. } => require(may_subscribe(token, name, is_pattern), false),
-        Access::Settings | Access::Control(_) => grant.is_admin.then_some(()).ok_or(None),
+        Access::Settings | Access::Control(..) => grant.is_admin.then_some(()).ok_or(None),
     }
 }
 
@@ -212,31 +216,42 @@ fn matches_any(patterns: &[String], channel: &[u8]) -> bool {
 /// Returns whether a request deletes keys without naming them. Any prefix counts, because it can cover a whole database.
 fn is_clear(access: &Access<'_>) -> bool {
     match access {
-        Access::Commands(commands) => commands.iter().any(clears),
+        Access::Commands(commands) => cleared_by(commands) != Databases::NONE,
         other => matches!(other, Access::DeletePrefix(_) | Access::Swap(_)),
     }
 }
 
-fn clears(command: &Command<'_>) -> bool {
+/// Returns the databases that these commands may clear.
+fn cleared_by(commands: &[Command<'_>]) -> Databases {
+    commands.iter().fold(Databases::NONE, with_cleared)
+}
+
+fn with_cleared(databases: Databases, command: &Command<'_>) -> Databases {
     match command {
         Command::Transaction(transaction) => {
-            transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).any(clears)
+            transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).fold(databases, with_cleared)
         }
-        other => matches!(other, Command::Clear | Command::ClearDatabases(_)),
+        Command::Clear => databases.with(Database::ZERO),
+        Command::ClearDatabases(cleared) => cleared.iter().fold(databases, Databases::with),
+        _ => databases,
     }
 }
 
-/// Returns a request's name in the audit log. Only administrative actions and bulk changes are audited.
-fn audited_action(access: &Access<'_>) -> Option<&'static str> {
-    match access {
-        Access::Commands(_) => is_clear(access).then_some("clear"),
-        Access::DeletePrefix(_) => Some("delete prefix"),
-        Access::Swap(_) => Some("swap databases"),
-        Access::Import => Some("import"),
-        Access::Libraries => Some("change libraries"),
-        Access::Control(action) => Some(action),
-        _ => None,
-    }
+/// Returns a request's name and subject in the audit log. Only administrative actions and bulk changes are audited.
+fn audited_action(access: &Access<'_>) -> Option<(&'static str, AuditSubject)> {
+    Some(match *access {
+        Access::Commands(commands) if is_clear(access) => ("clear", AuditSubject::databases(cleared_by(commands))),
+        Access::DeletePrefix(prefix) => {
+            let database = AuditSubject::databases(prefix.database().into());
+            ("delete prefix", AuditSubject::named("prefix", prefix.as_bytes()).join("in", &database))
+        }
+        Access::Swap(databases) => ("swap databases", AuditSubject::databases(databases)),
+        Access::Import(Some(database)) => ("import", AuditSubject::databases(database.into())),
+        Access::Import(None) => ("import", AuditSubject::fixed("the databases that the file names")),
+        Access::Libraries(subject) => ("change libraries", subject.clone()),
+        Access::Control(action, subject) => (action, subject.clone()),
+        _ => return None,
+    })
 }
 
 impl Subject {

@@ -18,6 +18,7 @@ use kvd_types::ReadOnly;
 
 use super::Store;
 use crate::access::Access;
+use crate::audit::AuditSubject;
 use crate::auth::authorize::Principal;
 use crate::error::StoreError;
 use crate::partitioned::rpc::WirePrincipal;
@@ -53,7 +54,7 @@ impl Store {
         mode: Option<ReadOnly>,
     ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            principal.check_permission(&Access::Control("set access mode"))?;
+            principal.check_permission(&Access::Control("set access mode", &AuditSubject::STORE))?;
             if !self.supports_access_modes() {
                 let why = "the access mode cannot change until all members support it: upgrade them, and try again";
                 return Err(StoreError::MembersUnchanged(why.to_owned()));

@@ -13,10 +13,11 @@ use kvd_rest::reads::Reads;
 use kvd_rest::watch::{Filter, Watch};
 use kvd_two_phase::Change;
 use kvd_two_phase::cbor::WireKey;
-use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
+use kvd_types::{Command, Database, Databases, Epoch, Key, List, Partitions, Revision};
 
 use super::Store;
 use crate::access::Access;
+use crate::audit::AuditSubject;
 use crate::auth::authorize::Principal;
 use crate::blocking;
 use crate::budget::account::{Account, Charge};
@@ -204,9 +205,9 @@ impl Store {
         })
     }
 
-    /// Starts an import.
-    pub fn begin_import(&self, principal: &Principal) -> Result<Importing, StoreError> {
-        principal.authorize(&Access::Import)?;
+    /// Starts an import into `target`, or else into the databases that the file names.
+    pub fn begin_import(&self, principal: &Principal, target: Option<Database>) -> Result<Importing, StoreError> {
+        principal.authorize(&Access::Import(target))?;
         let (revision, batch_items) = match self {
             Store::Partitioned(_) => (StoreRevision::Partitions(Revisions::default()), PARTITIONED_BATCH_ITEMS),
             _ => (StoreRevision::Whole(self.revision()), IMPORT_BATCH_ITEMS),
@@ -230,7 +231,10 @@ impl Store {
             cx.principal.authorize(&Access::Commands(&commands))?;
             // The edits of a stream can break the references between its groups, consumers and pending entries.
             if commands.iter().any(is_change) {
-                cx.principal.authorize(&Access::Control("import change records"))?;
+                let mut databases = Databases::NONE;
+                Access::Commands(&commands).each_key(&mut |database, _, _| databases = databases.with(database));
+                cx.principal
+                    .authorize(&Access::Control("import change records", &AuditSubject::databases(databases)))?;
             }
 
             if let StoreRevision::Partitions(revisions) = &mut progress.revision {

@@ -1,5 +1,6 @@
 //! Tests authentication, authorization and TLS with the real binaries.
 
+mod audit;
 mod authorization;
 mod certificates;
 mod databases;

@@ -6,7 +6,7 @@ use kvd_resp::encode::Protocol;
 use kvd_resp::error::{CLUSTER_DISABLED, RespError};
 use kvd_resp::parse::Request;
 use kvd_rest::reads::Reads;
-use kvd_store::{Access, Backend, StoreError};
+use kvd_store::{Access, AuditSubject, Backend, StoreError};
 use kvd_types::{Database, Revision};
 
 use super::{blocking, configure, exec, functions, lcs, procedure, pubsub, scan, server, transaction, wait};
@@ -83,7 +83,7 @@ async fn try_act<'s>(
             );
         }
         Action::Shutdown => {
-            session.authorize(&Access::Control("shutdown"))?;
+            session.authorize(&Access::Control("shutdown", &AuditSubject::SERVER))?;
             session.server.stop_requests.notify_one();
             // SHUTDOWN sends no response. Closing the connection signals success.
             session.should_close = true;
@@ -152,7 +152,7 @@ async fn reset(session: &mut Session<'_>) {
 }
 
 fn monitor(session: &mut Session<'_>) -> Result<(), RespError> {
-    session.authorize(&Access::Control("monitor"))?;
+    session.authorize(&Access::Control("monitor", &AuditSubject::SERVER))?;
     if session.server.backend.get().is_some_and(Backend::is_partitioned) {
         return Err("ERR MONITOR is not available in a partitioned store, because no node sees all requests".into());
     }

@@ -16,7 +16,7 @@ pub(crate) async fn configure(
     pairs: &[(&[u8], &[u8])],
     is_in_exec: bool,
 ) -> Result<(), RespError> {
-    session.authorize(&Access::Control("config set"))?;
+    session.authorize(&Access::Control("config set", &settings::audit_subject(session.server, pairs)))?;
     let entries = settings::set(session.server, pairs)?;
     if entries.is_empty() {
         return Ok(());

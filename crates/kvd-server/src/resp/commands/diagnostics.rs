@@ -6,7 +6,7 @@ use futures_util::future::OptionFuture;
 use kvd_redis::{Diagnostics, lookup};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
-use kvd_store::{Access, Store};
+use kvd_store::{Access, AuditSubject, Store};
 
 use crate::activity::{OperationTotals, Spikes};
 use crate::resp::session::Session;
@@ -18,8 +18,8 @@ const EVENT: &[u8] = b"command";
 /// Executes a command, and writes its response unless it fails.
 pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>) -> Result<(), RespError> {
     session.authorize(&match command {
-        Diagnostics::LatencyReset(_) => Access::Control("reset latency"),
-        Diagnostics::ResetStatistics => Access::Control("reset statistics"),
+        Diagnostics::LatencyReset(_) => Access::Control("reset latency", &AuditSubject::SERVER),
+        Diagnostics::ResetStatistics => Access::Control("reset statistics", &AuditSubject::SERVER),
         _ => Access::Stats,
     })?;
 

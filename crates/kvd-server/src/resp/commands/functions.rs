@@ -8,8 +8,8 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_store::{
-    Catalog, Context, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store, change_libraries,
-    claims, list_libraries,
+    AuditSubject, Catalog, Context, Library, LibraryChange, LibraryError, LibraryOrigin, LibraryPolicy, Store,
+    change_libraries, claims, list_libraries,
 };
 
 use crate::functions;
@@ -71,11 +71,13 @@ async fn apply(session: &Session<'_>, store: &Store, command: Function<'_>) -> R
         Function::Restore { payload, policy } => {
             let payload = copy(payload);
             let read = move || read_payload(&payload);
-            functions::load_from(session.server, store, origin, Box::new(read), policy_of(policy)).await
+            let requested = AuditSubject::unread("libraries");
+            functions::load_from(session.server, store, origin, requested, Box::new(read), policy_of(policy)).await
         }
         Function::Delete(name) => {
             let change = LibraryChange::Delete(copy(name));
-            change_libraries(store, origin, Box::new(|| Ok(change))).await.map(|_| Vec::new())
+            let requested = AuditSubject::named("library", name).join("replaced by", &AuditSubject::fixed("nothing"));
+            change_libraries(store, origin, requested, Box::new(|| Ok(change))).await.map(|_| Vec::new())
         }
         Function::Flush => functions::load(session.server, store, origin, Vec::new(), LibraryPolicy::Flush).await,
         Function::List { .. } | Function::Dump | Function::Stats => unreachable!("`describe` executes these"),

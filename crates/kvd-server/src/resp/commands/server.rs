@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kvd_redis::{Action, ClientAttribute, ClientCondition, ClientFilter, Hello, Kill};
+use kvd_redis::{Action, ClientAttribute, ClientCondition, ClientFilter, ClientType, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_rest::body::StatsAnswer;
 use kvd_script::Script;
-use kvd_store::{Access, Backend, Principal, Published, RequestedSnapshots, ScriptCommand, TURN_BYTES_MAX};
+use kvd_store::{
+    Access, AuditSubject, Backend, Principal, Published, RequestedSnapshots, ScriptCommand, TURN_BYTES_MAX,
+};
 use kvd_types::Database;
 
 use super::{configure, diagnostics, functions, tracking};
@@ -43,7 +45,7 @@ pub(crate) async fn answer_queued(session: &mut Session<'_>, action: &Action<'_>
 /// Runs SCRIPT FLUSH or SCRIPT KILL on every node.
 async fn broadcast(session: &Session<'_>, command: ScriptCommand) -> Result<(), RespError> {
     let name = if command == ScriptCommand::Flush { "script flush" } else { "script kill" };
-    session.authorize(&Access::Control(name))?;
+    session.authorize(&Access::Control(name, &AuditSubject::SCRIPTS))?;
 
     let (results, nodes) =
         session.store()?.broadcast(command, &|| session.service.shared.run_script_command(command)).await;
@@ -147,7 +149,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
         Action::ClientInfo => session.output.verbatim(&(session.client.line(now) + "\n")),
         Action::ClientKill(kill) => kill_clients(session, kill)?,
         Action::ClientUnblock(id, reply) => {
-            session.authorize(&Access::Control("client unblock"))?;
+            session.authorize(&Access::Control("client unblock", &AuditSubject::numbered("client", *id)))?;
             session.output.integer(shared.clients.unblock(*id, *reply).into());
         }
         Action::ClientList(filter) => {
@@ -194,7 +196,7 @@ fn check_users(session: &Session<'_>, filter: &ClientFilter<'_>) -> Result<(), R
 
 /// Executes CLIENT KILL. If the current connection matches, it closes after sending its pending responses.
 fn kill_clients(session: &mut Session<'_>, kill: &Kill<'_>) -> Result<(), RespError> {
-    session.authorize(&Access::Control("client kill"))?;
+    session.authorize(&Access::Control("client kill", &selected_clients(&kill.filter)))?;
     check_users(session, &kill.filter)?;
 
     let caller_id = session.client.id;
@@ -206,6 +208,37 @@ fn kill_clients(session: &mut Session<'_>, kill: &Kill<'_>) -> Result<(), RespEr
         (false, killed) => session.output.count(killed),
     }
     Ok(())
+}
+
+/// Describes a filter for the audit log.
+fn selected_clients(filter: &ClientFilter<'_>) -> AuditSubject {
+    let mut subject = AuditSubject::fixed("all clients");
+    for (link, conditions) in [("with", &filter.required), ("without", &filter.excluded)] {
+        if !conditions.is_empty() {
+            subject = subject.join(link, &AuditSubject::list(conditions.iter().map(describe_condition)));
+        }
+    }
+    subject
+}
+
+fn describe_condition(condition: &ClientCondition<'_>) -> AuditSubject {
+    match condition {
+        ClientCondition::Id(ids) => AuditSubject::list(ids.iter().map(|id| AuditSubject::numbered("id", *id))),
+        ClientCondition::Type(ClientType::Normal) => AuditSubject::fixed("type normal"),
+        ClientCondition::Type(ClientType::Subscriber) => AuditSubject::fixed("type pubsub"),
+        ClientCondition::Type(ClientType::Replication) => AuditSubject::fixed("type primary or replica"),
+        ClientCondition::User(user) => AuditSubject::named("user", user),
+        ClientCondition::Address(address) => AuditSubject::named("address", address),
+        ClientCondition::LocalAddress(address) => AuditSubject::named("local address", address),
+        ClientCondition::Ip(address) => AuditSubject::named("IP address", address),
+        ClientCondition::Name(name) => AuditSubject::named("name", name),
+        ClientCondition::LibName(name) => AuditSubject::named("library name", name),
+        ClientCondition::LibVersion(version) => AuditSubject::named("library version", version),
+        ClientCondition::Database(database) => AuditSubject::databases((*database).into()),
+        ClientCondition::Flags(flags) => AuditSubject::named("flags", flags),
+        ClientCondition::Age(age) => AuditSubject::numbered("an age in seconds of at least", age.as_secs()),
+        ClientCondition::Idle(idle) => AuditSubject::numbered("an idle time in seconds of at least", idle.as_secs()),
+    }
 }
 
 fn greet(session: &mut Session<'_>, hello: &Hello<'_>) -> Result<(), RespError> {
@@ -245,7 +278,7 @@ fn greet(session: &mut Session<'_>, hello: &Hello<'_>) -> Result<(), RespError> 
 
 /// Requests a snapshot of the store, or of each of the node's replicas.
 pub(crate) fn request_snapshots<'s>(session: &Session<'s>) -> Result<(&'s Backend, RequestedSnapshots), RespError> {
-    session.authorize(&Access::Control("snapshot"))?;
+    session.authorize(&Access::Control("snapshot", &AuditSubject::SERVER))?;
     let requested = session.server.backend().and_then(|backend| Ok((backend, backend.request_snapshots()?)));
     requested.map_err(|error| session.error(error))
 }
