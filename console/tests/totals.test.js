@@ -79,6 +79,8 @@ for (const [mode, initArgs] of Object.entries({ cluster: [], partitions: ["--par
           assert.equal(await region(page, "Keys").locator("b").textContent(), "30");
         });
       await shows("3 of 3");
+      const operations = async () => (await region(page, "Totals").locator("b").allTextContents()).slice(2);
+      await eventually(async () => assert.deepEqual(await operations(), ["30", "30", "0"]));
       await eventually(async () =>
         assert.deepEqual(await cluster.locator("td:nth-child(5)").allTextContents(), ["30", "30", "30"]),
       );
@@ -98,6 +100,8 @@ for (const [mode, initArgs] of Object.entries({ cluster: [], partitions: ["--par
       await third.kill();
       await sees(cluster, "The totals lack its activity");
       await shows("2 of 3");
+      await sees(region(page, "Totals"), `member ${ids[2]} `);
+      assert.deepEqual(await operations(), ["–", "–", "–"]);
       await review(page, `overview-${mode}-outage`);
       await assert.rejects(first.json(`samples?member=${ids[2]}`), /the request to member \d+ failed/);
     });

@@ -26,7 +26,7 @@ LONG_HEADER = {"X-Padding": MACROS["LONG"]}
 
 STATUS_PATHS = """
     /v1/stats /metrics /v1/samples /v1/popular /v1/slow /v1/clients /v1/info /v1/cluster /v1/health /v1/partitions /v1/whoami
-    /v1/admin/settings /v1/admin/tokens /v1/admin/access /healthz /readyz /openapi.json
+    /v1/stats/totals /v1/admin/settings /v1/admin/tokens /v1/admin/access /healthz /readyz /openapi.json
 """
 
 

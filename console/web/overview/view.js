@@ -91,7 +91,7 @@ export function OverviewView({ info, access, health }) {
         html`<${ClusterCard} members=${activity.members} stats=${stats.error ? undefined : stats.data} error=${error}
         isPartitioned=${isPartitioned} scope=${scope} onScope=${setChosen} />`
       }
-      <${Totals} ...${stats} isOfMember=${isCluster && !isPartitioned} />
+      <${Totals} own=${stats} isCluster=${isCluster} />
       ${charts.map(
         (chart) => html`<${Plot} chart=${chart} isStale=${isStale} note=${isStale ? "no current data" : notes[chart.title]}
           samples=${chart.title === "Keys" && isPartitioned && isTotal ? keyCounts : samples} />`,
@@ -102,17 +102,28 @@ export function OverviewView({ info, access, health }) {
     </main>`;
 }
 
-/** @param {{ data?: Api.Stats, error?: Error, isOfMember?: boolean }} props */
-function Totals({ data, error, isOfMember }) {
-  const stats = error ? undefined : data;
+/**
+ * While a member does not respond, the keys are still known, but the operations are not.
+ * @param {{ own: { data?: Api.Stats, error?: Error }, isCluster?: boolean }} props
+ */
+function Totals({ own, isCluster }) {
+  /** @type {{ data?: Api.Stats, error?: Error }} */
+  const ofCluster = useRequest(
+    async (signal) => (isCluster ? requestJson("stats/totals", { signal }) : undefined),
+    [isCluster],
+    TABLES_MS,
+  );
+  const { data, error } = isCluster ? ofCluster : own;
+  const totals = error ? undefined : data;
+  const sizes = totals ?? (own.error ? undefined : own.data);
   const figures = {
-    keys: count(stats?.keys),
-    "of values": size(stats?.value_bytes),
-    gets: count(stats?.ops.get),
-    sets: count(stats?.ops.set),
-    deletes: count(stats?.ops.delete),
+    keys: count(sizes?.keys),
+    "of values": size(sizes?.value_bytes),
+    gets: count(totals?.ops.get),
+    sets: count(totals?.ops.set),
+    deletes: count(totals?.ops.delete),
   };
-  const note = `operations since the start${isOfMember ? ", on the member that serves this page" : ""}`;
+  const note = isCluster ? "operations of all members, since each one started" : "operations since the start";
   return html`<${Card} title="Totals" span="full" error=${error} note=${note}><${Figures} figures=${figures} /><//>`;
 }
 

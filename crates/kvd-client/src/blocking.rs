@@ -379,6 +379,16 @@ impl Client {
         self.every(period, crate::Client::stats)
     }
 
+    /// See [`crate::Client::total_stats`].
+    pub fn total_stats(&self) -> Result<StatsAnswer, Error> {
+        self.read(self.client.total_stats())
+    }
+
+    /// Calls [`total_stats`](Client::total_stats) immediately and then once per `period`, which must not be 0.
+    pub fn total_stats_every(&self, period: Duration) -> impl Iterator<Item = Result<StatsAnswer, Error>> {
+        self.every(period, crate::Client::total_stats)
+    }
+
     /// Calls [`partitions`](Client::partitions) immediately and then once per `period`, which must not be 0.
     pub fn partitions_every(&self, period: Duration) -> impl Iterator<Item = Result<PartitionsAnswer, Error>> {
         self.every(period, crate::Client::partitions)

@@ -208,9 +208,20 @@ impl Client {
         Pages { client: self.clone(), options, next: Next::After(after.as_ref().to_vec()) }
     }
 
-    /// Returns the server's statistics.
+    /// Returns the statistics of the server that responds. In a cluster, the leader counts the writes, so use
+    /// [`total_stats`](Client::total_stats) to see all operations.
     pub async fn stats(&self) -> Result<StatsAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/stats")), answer::document).await
+    }
+
+    /// Like [`stats`](Client::stats), but the data and the operation counts cover all members. Each key and each operation
+    /// counts once. A member's counts start at 0 when it restarts.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with status 503 if a member does not respond, or with the code `no-such-route` if the server
+    /// is too old to report totals.
+    pub async fn total_stats(&self) -> Result<StatsAnswer, Error> {
+        self.unscoped(request::report(Uri::from_static(kvd_rest::activity::TOTALS_PATH)), answer::document).await
     }
 
     /// Returns the server's version, limits and features.

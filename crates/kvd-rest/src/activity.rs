@@ -11,6 +11,9 @@ use super::code::{BAD_QUERY, UNHEALTHY};
 use super::problem::Problem;
 use super::response::{Response, ResponseBuilder};
 
+/// The route for statistics whose data and operation counts cover all members. Its parser returns `RequestKind::Stats`.
+pub const TOTALS_PATH: &str = "/v1/stats/totals";
+
 /// A request about the recent activity of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ActivityRequest {
@@ -47,6 +50,11 @@ impl Problem {
     pub fn unknown_member(id: u64) -> Problem {
         let detail = format!("there is no member {id}; use an ID that /v1/cluster lists, or omit `member`");
         Problem::new(BAD_QUERY, detail)
+    }
+
+    /// Returns the 503 error for totals that would lack some members, with a description of each failure.
+    pub fn incomplete_totals(failures: &[String]) -> Problem {
+        Problem::new(UNHEALTHY, format!("the totals need a response from every member, but {}", failures.join("; ")))
     }
 
     /// Returns the 503 error for a request that another member did not serve.

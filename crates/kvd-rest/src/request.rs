@@ -111,7 +111,7 @@ pub enum RequestKind<'a> {
     Redis(RedisRequest),
     /// `POST /v1/redis/subscribe/{names}` or `POST /v1/redis/psubscribe/{names}`
     Subscribe(Subscription),
-    /// `GET /v1/stats`
+    /// `GET /v1/stats` or `GET /v1/stats/totals`
     Stats,
     /// `GET /metrics`
     Metrics,

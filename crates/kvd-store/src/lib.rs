@@ -100,6 +100,7 @@ pub use self::partitioned::gets::KEYS_MAX as GETS_MAX;
 pub use self::partitioned::map::{Map, Report};
 pub use self::partitioned::node::Node;
 pub use self::partitioned::rpc::{Group, Rpc, RpcTarget};
+pub use self::partitioned::stats::add_counters;
 pub use self::partitioned::survivor::{RecoveredNode, recover_node};
 pub use self::partitioned::tickets::Ticket;
 pub use self::pressure::Pressure;

@@ -124,6 +124,12 @@ pub(crate) struct Rollback {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
+    /// Show the data and the operations of all members of a cluster
+    ///
+    /// Each key and each operation counts once. Fails if a member does not respond.
+    #[arg(long)]
+    pub(crate) all_members: bool,
+
     /// Refresh until interrupted, and show rates per second
     ///
     /// On a terminal, the display is updated in place. In a pipe, the output is a header followed by one tab-separated

@@ -387,6 +387,9 @@ Examples:
     Mirror(Mirror),
 
     /// Show server statistics
+    ///
+    /// In a cluster, the statistics cover one member, and the leader counts the writes. With partitions, the data and the
+    /// operations cover all reachable nodes.
     #[command(
         visible_alias = "metrics",
         after_help = "\
@@ -394,6 +397,7 @@ Examples:
   kvcli stats
   kvcli stats | grep '^ops'
   kvcli stats --json | jq .keys
+  kvcli stats --all-members                  the totals of a cluster
   kvcli stats --watch                        refresh every second, with rates
   kvcli stats --watch=10s >> load.tsv"
     )]

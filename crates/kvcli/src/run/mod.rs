@@ -311,8 +311,8 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Backup(arguments) => backup::run(connect, output, &cli.global, &arguments.command)?,
         Command::Mirror(arguments) => mirror::run(output, &cli.global, &arguments.command)?,
         Command::Stats(arguments) => match arguments.watch {
-            Some(period) => server::watch_stats(&connect()?, output, period)?,
-            None => server::stats(&connect()?, output)?,
+            Some(period) => server::watch_stats(&connect()?, output, period, arguments.all_members)?,
+            None => server::stats(&connect()?, output, arguments.all_members)?,
         },
         Command::Top(arguments) if arguments.largest => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;

@@ -3,7 +3,8 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::{StatsAnswer, WhoamiAnswer, WhoamiDetails};
+use anyhow::anyhow;
+use kvd_client::{Error, StatsAnswer, WhoamiAnswer, WhoamiDetails};
 use kvd_rest::body::{Format, Message};
 
 use super::{Connection, print_document};
@@ -11,21 +12,68 @@ use crate::exit::{Exit, Failure};
 use crate::flags::MemberChange;
 use crate::render::{self, Output, RateSample, View};
 
-pub(super) fn stats(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
-    let stats = client.stats()?;
-    report(output, &stats, render::stats)
+pub(super) fn stats(client: &Connection, output: &mut Output, all_members: bool) -> Result<Exit, Failure> {
+    let stats = if all_members { client.total_stats().map_err(totals_failure)? } else { client.stats()? };
+    let scope = scope(client, output, &stats, all_members)?;
+    report(output, &stats, |stats| scope.into_iter().chain(render::stats(stats)).collect())
+}
+
+/// Returns the section of a human-readable report that says which members of a cluster the statistics cover.
+fn scope(
+    client: &Connection,
+    output: &Output,
+    stats: &StatsAnswer,
+    all_members: bool,
+) -> Result<Option<render::Group>, Failure> {
+    if !output.view.is_human_readable() || stats.durability.policy != "cluster" {
+        return Ok(None);
+    }
+
+    let covered = if all_members {
+        "all members"
+    } else if has_partitions(client)? {
+        "all reachable members"
+    } else {
+        "one member; --all-members shows the totals"
+    };
+    Ok(Some(("Scope", vec![("data and operations", covered.to_owned()), ("everything else", "one member".to_owned())])))
+}
+
+fn totals_failure(error: Error) -> Failure {
+    if error.code() != Some("no-such-route") {
+        return error.into();
+    }
+    Failure::new(Exit::Server, anyhow!("the server is too old to report the totals of all members"))
+        .hint("upgrade the server, or run `kvcli stats` with the URL of each member")
 }
 
 /// Polls the statistics until the process is interrupted or standard output is closed.
-pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Duration) -> Result<Exit, Failure> {
+pub(super) fn watch_stats(
+    client: &Connection,
+    output: &mut Output,
+    period: Duration,
+    all_members: bool,
+) -> Result<Exit, Failure> {
+    let samples: Box<dyn Iterator<Item = Result<StatsAnswer, Failure>>> = if all_members {
+        Box::new(client.total_stats_every(period).map(|stats| stats.map_err(totals_failure)))
+    } else {
+        Box::new(client.stats_every(period).map(|stats| Ok(stats?)))
+    };
+
+    let mut scope_group = None;
     let mut before: Option<(Instant, StatsAnswer)> = None;
     // The height of the previous report on the terminal, which the next report overwrites.
     let mut lines_shown = 0;
-    for stats in client.stats_every(period) {
+    for stats in samples {
         let now = Instant::now();
         let stats = stats?;
+        if before.is_none() {
+            scope_group = scope(client, output, &stats, all_members)?;
+        }
+
         if let Some((then, earlier)) = &before {
             let sample = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
+            let groups = Vec::from_iter(scope_group.iter().cloned().chain(sample.groups()));
             let out = &mut output.out;
             match output.view {
                 View::Json | View::Ndjson => {
@@ -37,11 +85,11 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
                         write!(out, "\x1b[{lines_shown}F\x1b[J")?;
                     }
                     let mut text = Vec::new();
-                    render::groups(&mut text, output.colour, &sample.groups())?;
+                    render::groups(&mut text, output.colour, &groups)?;
                     out.write_all(&text)?;
                     lines_shown = text.iter().filter(|byte| **byte == b'\n').count();
                 }
-                View::Table => render::groups(out, output.colour, &sample.groups())?,
+                View::Table => render::groups(out, output.colour, &groups)?,
                 View::Piped | View::Tsv | View::Raw | View::Env => sample.line(out)?,
             }
         } else if matches!(output.view, View::Piped | View::Tsv | View::Raw) {
@@ -156,7 +204,11 @@ pub(super) fn ping(client: &Connection, output: &mut Output) -> Result<Exit, Fai
 }
 
 /// Prints a response as a grouped report or, for scripts, as a document.
-fn report<M: Message>(output: &mut Output, answer: &M, groups: fn(&M) -> Vec<render::Group>) -> Result<Exit, Failure> {
+fn report<M: Message>(
+    output: &mut Output,
+    answer: &M,
+    groups: impl FnOnce(&M) -> Vec<render::Group>,
+) -> Result<Exit, Failure> {
     if !output.view.is_human_readable() {
         return print_document(output, &answer.encode(Format::Json, false));
     }

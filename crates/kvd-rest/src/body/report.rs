@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::{ClientMemoryStats, Format, Message};
 
-/// The response to `GET /v1/stats`. Statistics that do not apply to the server are 0 or `None`.
+/// The response to `GET /v1/stats` and `GET /v1/stats/totals`. Statistics that do not apply to the server are 0 or `None`.
 ///
 /// Sizes are in bytes, and the suffix of a time field gives its unit. Operations are counted per key since the process
 /// started.

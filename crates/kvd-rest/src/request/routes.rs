@@ -274,7 +274,13 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/stats"),
-        endpoints: &[endpoint(Method::GET, "stats", "show statistics", admin::stats)
+        endpoints: &[endpoint(Method::GET, "stats", "show one server's statistics", admin::stats)
+            .local()
+            .success_responses(&[done("Stats")], &[])],
+    },
+    Route {
+        path: Path::Exact(crate::activity::TOTALS_PATH),
+        endpoints: &[endpoint(Method::GET, "totals", "show statistics with the totals of all members", admin::stats)
             .local()
             .success_responses(&[done("Stats")], &[])],
     },

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST};
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -60,10 +60,8 @@ pub(super) async fn serve(
 
     let other = member.cluster().members().into_iter().find(|other| other.id == id);
     let other = other.ok_or_else(|| Problem::unknown_member(id))?;
-    let response = tokio::time::timeout(MEMBER_TIMEOUT, proxy(member, &other.address, request, caller)).await;
-    let body = response
-        .unwrap_or_else(|_| Err(anyhow!("no response within {MEMBER_TIMEOUT:?}")))
-        .map_err(|error| Problem::member_failed(id, &format!("{error:#}")))?;
+    let response = ask_member(member, &other.address, request.method_and_uri(), &caller).await;
+    let body = response.map_err(|error| Problem::member_failed(id, &format!("{error:#}")))?;
 
     match (request, body) {
         (ActivityRequest::CloseClient(client), None) => Err(Problem::unknown_client(client)),
@@ -112,13 +110,22 @@ async fn serve_locally(
 
 /// Sends a request to the member at `address` on a new connection, and returns the body of a successful response.
 /// Returns `None` for status 404.
+pub(super) async fn ask_member(
+    member: &Member,
+    address: &str,
+    request: (Method, String),
+    caller: &Caller<'_>,
+) -> anyhow::Result<Option<Bytes>> {
+    let response = tokio::time::timeout(MEMBER_TIMEOUT, proxy(member, address, request, caller)).await;
+    response.unwrap_or_else(|_| Err(anyhow!("no response within {MEMBER_TIMEOUT:?}")))
+}
+
 async fn proxy(
     member: &Member,
     address: &str,
-    request: ActivityRequest,
-    caller: Caller<'_>,
+    (method, uri): (Method, String),
+    caller: &Caller<'_>,
 ) -> anyhow::Result<Option<Bytes>> {
-    let (method, uri) = request.method_and_uri();
     let mut request = Request::builder().method(method).uri(uri).header(HOST, address);
     if let Some(authorization) = caller.headers.get(Header::Authorization) {
         request = request.header(AUTHORIZATION, authorization.as_bytes());

@@ -11,6 +11,7 @@ use http::header::CONNECTION;
 use http::{HeaderValue, Version};
 use http_body_util::Either;
 use hyper::body::Body;
+use kvd_rest::activity::TOTALS_PATH;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::functions::FunctionsRequest;
@@ -33,7 +34,7 @@ use super::socket::Socket;
 use super::streams::{self, StreamRequest};
 use super::timing::Timing;
 use super::waiting::WaitingPop;
-use super::{admin, console, functions, import, redis, subscription};
+use super::{admin, console, functions, import, redis, subscription, totals};
 use crate::boxed::boxed;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
@@ -214,10 +215,15 @@ async fn answer(
     // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
         // Waiting for other members must not fill this member's slow log with the polls of a dashboard.
-        if matches!(request.operation, RequestKind::Activity(_, Some(_))) {
+        let is_totals = matches!(request.operation, RequestKind::Stats) && head.path == TOTALS_PATH;
+        if is_totals || matches!(request.operation, RequestKind::Activity(_, Some(_))) {
             connection.timing.discard();
         }
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
+        if is_totals {
+            let serve = || totals::serve(service, &request.response_builder, &principal, caller);
+            return Ok(boxed(serve).await?.map(buffered));
+        }
         let body = (incoming, &**connection.timer);
         if let Some(operation) = FunctionsRequest::of(head) {
             let serve = || functions::serve(service, operation, &request, body, principal);

@@ -17,6 +17,7 @@
 //! | `functions` | The libraries of Redis functions |
 //! | `increment` | The increment of a member, which calls a Redis command |
 //! | `admin`, `activity` | Status and administration, and the recent activity and the clients of any member |
+//! | `totals` | The statistics of all members |
 //! | `console` | The files of the web console |
 //! | `timing`, `held_gets` | Timing requests, and a cluster's plain GETs |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
@@ -51,6 +52,7 @@ mod socket;
 mod streams;
 mod subscription;
 mod timing;
+mod totals;
 mod turn;
 mod waiting;
 mod watch;

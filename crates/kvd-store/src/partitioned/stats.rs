@@ -12,13 +12,17 @@ use super::router::{Handler, Partitioned};
 
 impl Partitioned {
     /// Returns statistics for the whole store. Sizes come from each partition's newest replica. Counters are summed
-    /// over all replicas on reachable nodes.
-    pub fn stats(self: &Rc<Self>) -> LocalBoxFuture<'_, StatsAnswer> {
+    /// over all replicas on reachable nodes. Also returns the IDs of the nodes whose counters are missing.
+    pub fn stats(self: &Rc<Self>) -> LocalBoxFuture<'_, (StatsAnswer, Vec<u64>)> {
         Box::pin(async move {
             let mut whole = self.node.storage.stats();
             let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node.partitions.count().into()];
 
-            for (address, figured) in self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await {
+            let reports = self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await;
+            let mut uncounted = self.node.addresses();
+            uncounted.retain(|_, node| reports.iter().all(|(address, _)| address != node));
+
+            for (address, figured) in reports {
                 for Figured { partition, stats } in figured {
                     let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
                     let newest = newest.get_mut(usize::from(partition));
@@ -45,7 +49,7 @@ impl Partitioned {
                 whole.durability.error =
                     Some(format!("{missing} partitions have no reachable replica, so their keys are not counted"));
             }
-            whole
+            (whole, uncounted.into_keys().collect())
         })
     }
 
@@ -146,8 +150,8 @@ impl Node {
     }
 }
 
-/// Adds the operations that a replica has counted since it was opened.
-fn add_counters(sum: &mut StatsAnswer, part: &StatsAnswer) {
+/// Adds the operations that a replica or a member has counted since it was opened.
+pub fn add_counters(sum: &mut StatsAnswer, part: &StatsAnswer) {
     sum.ops.get += part.ops.get;
     sum.ops.set += part.ops.set;
     sum.ops.delete += part.ops.delete;

@@ -293,11 +293,23 @@ impl Store {
         self.local().engine().write_bytes_max()
     }
 
-    /// Returns the statistics of the whole store. The fields that describe the process are left empty.
+    /// Returns the statistics of this server's store, which spans all reachable nodes if it has partitions. The fields that
+    /// describe the process are left empty.
     pub async fn stats(&self) -> StatsAnswer {
+        self.stats_with_uncounted().await.0
+    }
+
+    /// Like [`Store::stats`], but also returns the IDs of the other members whose operations the statistics lack.
+    pub async fn stats_with_uncounted(&self) -> (StatsAnswer, Vec<u64>) {
         match self {
             Store::Partitioned(partitioned) => partitioned.stats().await,
-            _ => self.local().storage.stats(),
+            _ => {
+                let cluster = self.group().map(|group| group.member.cluster());
+                let others = cluster.into_iter().flat_map(|cluster| {
+                    cluster.members().into_iter().map(|member| member.id).filter(move |id| *id != cluster.id())
+                });
+                (self.local().storage.stats(), others.collect())
+            }
         }
     }
 

@@ -4,6 +4,7 @@ mod clusters;
 mod slow_log;
 mod statistics;
 mod tokens;
+mod totals;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -330,7 +330,7 @@ fn redis_commands(api: &mut Checker) {
 }
 
 fn reports(api: &mut Checker) {
-    for path in ["stats", "info", "cluster", "health", "partitions", "whoami", "admin/tokens"] {
+    for path in ["stats", "stats/totals", "info", "cluster", "health", "partitions", "whoami", "admin/tokens"] {
         api.expect(200, &format!("GET /v1/{path}"), "");
     }
     for head in ["GET /metrics", "GET /healthz", "OPTIONS /healthz", "GET /readyz", "OPTIONS /readyz", "HEAD /v1/watch"]

@@ -67,6 +67,7 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("rw", "HEAD /v1/export", "", "/v1/export"),
     ("pw", "POST /v1/import", "", "/v1/import"),
     ("nrpw", "GET /v1/stats", "", "/v1/stats"),
+    ("nrpw", "GET /v1/stats/totals", "", "/v1/stats/totals"),
     ("nrpw", "GET /metrics", "", "/metrics"),
     ("nrpw", "GET /v1/samples", "", "/v1/samples"),
     ("nrpw", "GET /v1/popular", "", "/v1/popular"),

@@ -198,7 +198,7 @@ impl Drop for Checker {
 fn in_base64(target: &str) -> String {
     let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
     match path.split('/').collect::<Vec<_>>()[..] {
-        ["", "v1", route, key] if !matches!(route, "admin" | "redis" | "tx") => {
+        ["", "v1", route, key] if !matches!(route, "admin" | "redis" | "stats" | "tx") => {
             format!("/v1/{}64/{}{query}", route.replace("keys", "k"), BASE64_URL_SAFE_NO_PAD.encode(key))
         }
         _ => target.to_owned(),
