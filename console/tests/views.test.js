@@ -7,6 +7,7 @@ import { test } from "node:test";
 import { gzipSync } from "node:zlib";
 
 import { button, chooseFile, download, editor, region, sees } from "./support/browser.js";
+import { send } from "./support/members.js";
 import { Server, encode, eventually, startServer } from "./support/server.js";
 import { inTab } from "./support/suite.js";
 
@@ -184,6 +185,25 @@ test("an export can be imported, and an export that is too large becomes a comma
     await page.reload();
     await button(page, "Export").click();
     await sees(page, `kvcli --url ${server.url} export --db all -f kvd-export.ndjson`);
+  });
+});
+
+test("an export of the whole store warns that it lacks the function libraries", async (t) => {
+  const server = await startServer(t);
+  await inTab(server, { hash: "#server" }, async (page) => {
+    const warnings = region(page, "Export").getByRole("alert");
+    await download(page, "Export");
+    await sees(page, "Exported 0 keys");
+    assert.equal(await warnings.count(), 0);
+
+    await send(server, "FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('buy', function() return 1 end)");
+    await download(page, "Export");
+    await sees(warnings, "lacks the store's 1 function library");
+
+    await page.getByLabel("Prefix").fill("part/");
+    await download(page, "Export");
+    await sees(page, "Exported 0 keys");
+    assert.equal(await warnings.count(), 0);
   });
 });
 
