@@ -5,6 +5,7 @@ use std::ops::{Deref, Range};
 
 use crate::change::Put;
 use crate::keys::score_of;
+use crate::pieces::UNPACKED;
 use crate::version::Version;
 use crate::{Collection, CollectionRef, Contents, Damaged, Edit, Kind, MemoryAccount, ScoreChange, Section, decode};
 
@@ -29,6 +30,16 @@ impl Draft<'static> {
     /// Starts an empty collection.
     pub fn new(kind: Kind, account: &MemoryAccount) -> Draft<'static> {
         Draft { contents: Version::new(kind, account), edits: Vec::new() }
+    }
+
+    /// Starts an empty collection in the form that the `first` of [`Collection::exact_pieces`] asks for. The caller must then
+    /// replay all pieces.
+    pub fn for_exact_pieces(kind: Kind, first: &[u8], account: &MemoryAccount) -> Draft<'static> {
+        let mut draft = Draft::new(kind, account);
+        if draft.is_packed() && decode(first).next() == Some(Ok(UNPACKED)) {
+            draft.contents.drop_packed();
+        }
+        draft
     }
 
     /// Works like [`Draft::after`], but edits the nodes in place that no other version shares.

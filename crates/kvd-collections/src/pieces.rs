@@ -1,12 +1,15 @@
 //! Reads a whole collection as the edits that build it, to copy it or to compute its checksum.
 
-use std::iter;
 use std::ops::ControlFlow;
+use std::{iter, mem};
 
 use crate::hashing::hash;
 use crate::keys::score_of;
 use crate::pages::PAGE_BYTES;
 use crate::{Collection, Contents, Direction, Edit, Kind, Pairs, Section};
+
+/// The first edit of a shrunken collection in a snapshot. It is an event, because older versions of kvd ignore those.
+pub(crate) const UNPACKED: Edit<'static> = Edit::Event("unpacked");
 
 /// The size of the blocks in which a string's checksum is computed. A page consists of whole blocks.
 const CHECKSUM_BLOCK_BYTES: usize = 64;
@@ -31,6 +34,22 @@ impl Collection {
             });
             next = flow.is_break().then_some(edits_done);
             Some(piece)
+        })
+    }
+
+    /// Works like [`pieces`](Collection::pieces), for a copy that must order its present and future members as this collection
+    /// does. The copy must start with [`Draft::for_exact_pieces`](crate::Draft::for_exact_pieces).
+    pub fn exact_pieces(&self, piece_bytes: usize) -> impl Iterator<Item = Vec<u8>> + Send + use<> {
+        let mut needs_mark = self.is_shrunken();
+        self.pieces(piece_bytes).map(move |piece| {
+            if !mem::take(&mut needs_mark) {
+                return piece;
+            }
+
+            let mut marked = Vec::new();
+            UNPACKED.encode(&mut marked);
+            marked.extend_from_slice(&piece);
+            marked
         })
     }
 }

@@ -77,6 +77,15 @@ impl Contents {
         self.unshared_bytes() + self.trees().sum_node_bytes()
     }
 
+    /// Returns whether this is a hash, set or sorted set that has left the packed form, but is small enough for it again. A copy
+    /// that is built from its members can be packed, and then orders them differently.
+    pub fn is_shrunken(&self) -> bool {
+        matches!(self.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
+            && !self.is_packed()
+            && self.len() <= PACKED_MEMBERS_MAX
+            && self.member_bytes() - self.trees().expiries.pair_bytes() <= PACKED_BYTES_MAX
+    }
+
     /// Returns the size of the allocations that no other version shares.
     #[inline]
     pub(crate) fn unshared_bytes(&self) -> usize {
@@ -379,7 +388,7 @@ impl Version<'_> {
         self.move_to(buffer_with(head, size, |to| format.encode(&pairs, to)));
     }
 
-    fn drop_packed(&mut self) {
+    pub(crate) fn drop_packed(&mut self) {
         self.move_to(buffer_with(self.head().unpacked().with_trees(), 0, |_| {}));
     }
 

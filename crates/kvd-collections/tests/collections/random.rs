@@ -1,7 +1,7 @@
 //! Compares every kind with the model under seeded random edits, on both sides of the packed form.
 
 use fastrand::Rng;
-use kvd_collections::{CollectionRef, Draft, Kind, MemoryAccount};
+use kvd_collections::{Collection, CollectionRef, Draft, Kind, MemoryAccount};
 
 use crate::model::{Model, Sizes};
 use crate::{build, copy_of, drained};
@@ -13,6 +13,15 @@ const SIZES: [Sizes; 5] = [
     Sizes { names: 3_000, value_len_max: 30, has_large: true },
     Sizes { names: 2_000, value_len_max: 700, has_large: false },
 ];
+
+fn exact_copy_of(collection: &Collection, account: &MemoryAccount) -> Collection {
+    let pieces: Vec<_> = collection.exact_pieces(300).collect();
+    let mut draft = Draft::for_exact_pieces(collection.kind(), &pieces[0], account);
+    for piece in &pieces {
+        draft.replay(piece).unwrap();
+    }
+    draft.finish().0
+}
 
 fn run(kind: Kind, seed: u64, sizes: Sizes) {
     let mut rng = Rng::with_seed(seed);
@@ -59,6 +68,11 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
             assert_eq!((&copy, copy.member_bytes()), (&current, current.member_bytes()));
             assert_eq!((&follower, follower.member_bytes()), (&current, current.member_bytes()));
             assert!(!current.is_packed() || Model::packed_names(&copy) == Model::packed_names(&current));
+
+            let exact = exact_copy_of(&current, &account);
+            assert_eq!(exact, current);
+            assert_eq!(Model::packed_names(&exact), Model::packed_names(&current));
+            assert_eq!(Model::packed_names(&follower), Model::packed_names(&current));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Limits the work of a command on collections, and seeds its random choices.
 
-use kvd_types::collections::MemoryAccount;
+use kvd_types::collections::{Draft, MemoryAccount};
 use kvd_types::{Collection, Deferral, Environment, Error, Limits, Now, scratch};
 
 /// The number of members that a command may visit on a thread that serves other clients. It takes about a millisecond.
@@ -59,8 +59,13 @@ impl Allowance {
         }
     }
 
-    /// Returns the edits that build `collection` from nothing, for a rename, a copy or a rollback.
-    pub(crate) fn encode_whole(&self, collection: &Collection, limits: &Limits) -> Result<Vec<u8>, Error> {
+    /// Returns the version to store and the edits that build it from nothing, for a rename, a copy or a rollback of `collection`.
+    pub(crate) fn copy_whole(
+        &self,
+        collection: Collection,
+        limits: &Limits,
+        account: &MemoryAccount,
+    ) -> Result<(Collection, Vec<u8>), Error> {
         limits.check_batch_bytes(collection.member_bytes())?;
         self.check_copy(collection.member_bytes().max(collection.len().saturating_mul(BYTES_PER_MEMBER)))?;
 
@@ -72,6 +77,13 @@ impl Allowance {
         for piece in pieces {
             edits.extend_from_slice(&piece);
         }
-        Ok(edits)
+        if !collection.is_shrunken() {
+            return Ok((collection, edits));
+        }
+
+        // Followers and recovery get a packed collection from the edits, and this store must order the members as they do.
+        let mut draft = Draft::new(collection.kind(), account);
+        draft.replay(&edits).expect("a collection's pieces build it from nothing");
+        Ok((draft.finish().0, edits))
     }
 }

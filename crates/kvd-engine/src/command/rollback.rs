@@ -60,8 +60,8 @@ fn restored(
             let Some(collection) = entry.collection else {
                 return Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })));
             };
-            let edits = allowance.encode_whole(&collection, &store.limits)?.into();
-            Ok(Mutation::Patch(Patch::new(None, collection, edits, None)))
+            let (collection, edits) = allowance.copy_whole(collection, &store.limits, &store.account)?;
+            Ok(Mutation::Patch(Patch::new(None, collection, edits.into(), None)))
         }
         Some(HistoryVersion { content: Content::Deleted(_), .. }) => Err(Error::NoVersion { revision: to }),
         None if past.is_truncated || to < store.history_start(depth, cleared) => {

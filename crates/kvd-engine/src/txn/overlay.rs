@@ -382,7 +382,7 @@ pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &EngineState) -
     };
 
     // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
-    let mut edits = allowance.encode_whole(&collection, &store.limits)?;
+    let (collection, mut edits) = allowance.copy_whole(collection, &store.limits, &store.account)?;
     Edit::Event("restore").encode(&mut edits);
     Ok(Write::Collection {
         pending: PendingCollection::unedited(collection.clone(), None).then(collection, edits, true),

@@ -17,6 +17,7 @@ mod limits;
 mod loading;
 mod lua;
 mod lua_environment;
+mod member_order;
 mod memory;
 mod message_order;
 mod messages;

@@ -77,7 +77,7 @@ impl LoadingKey {
         };
 
         let mut draft = match (*base, previous) {
-            (None, _) => Draft::new(*kind, &store.account),
+            (None, _) => Draft::for_exact_pieces(*kind, edits, &store.account),
             (Some(base), Some((revision, old))) if base == revision && old.kind() == *kind => {
                 Draft::taking(old, &store.account)
             }

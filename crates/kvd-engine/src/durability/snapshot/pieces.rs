@@ -47,7 +47,7 @@ impl KeyPieces {
                 match old.zip(new).and_then(|(old, new)| diff::between(old, new)) {
                     Some(edits) => (previous.map(|(stamp, _)| stamp.revision), edits),
                     None => {
-                        self.rest = new.map(|new| Box::new(new.pieces(PIECE_BYTES)) as _);
+                        self.rest = new.map(|new| Box::new(new.exact_pieces(PIECE_BYTES)) as _);
                         (None, self.rest.as_mut().and_then(Iterator::next).unwrap_or_default())
                     }
                 }
