@@ -102,10 +102,15 @@ impl Storage {
         }
     }
 
-    /// Updates the store's time if any of these commands sets an expiry.
+    /// Updates the store's time if any of these commands sets an expiry, or reports one without [`Storage::now`].
     #[inline]
     pub(crate) fn tick_for(&self, commands: &[Command<'_>]) {
-        if commands.iter().any(|command| uses_ttl(command, self.default_ttl_ms.is_some())) {
+        let needs_time = |command: &Command<'_>| match command {
+            // The encoder computes TTLs from the store's time, while the transaction runs.
+            Command::Transaction(transaction) if transaction.encoder.is_some() => true,
+            command => uses_ttl(command, self.default_ttl_ms.is_some()),
+        };
+        if commands.iter().any(needs_time) {
             self.tick();
         }
     }

@@ -1,11 +1,14 @@
-//! Tests, in every mode, that a full store changes expiries, and that an overwritten key still reports its expiry.
+//! Tests, in every mode, that a full store changes expiries, and that an overwritten key still reports its expiry. Also tests
+//! that no read of a standalone server reports an outdated TTL.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
 use super::deployments::{eventually, expect, open};
+use crate::rest::support::{ask, begin};
 
 const ONE: &str = "(integer) 1";
 
@@ -167,4 +170,67 @@ fn overwritten_keys_report_their_expiry_in_a_cluster() {
 #[test]
 fn overwritten_keys_report_their_expiry_with_partitions() {
     check_events(&Nodes::start(2, 3)[1], false);
+}
+
+/// Returns the number that follows the last `label` in a response.
+#[track_caller]
+fn number_after(response: &str, label: &str) -> u128 {
+    let (_, rest) = response.rsplit_once(label).unwrap_or_else(|| panic!("expected `{label}` in {response}"));
+    rest.split(|character: char| !character.is_ascii_digit()).next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn no_read_reports_an_outdated_ttl() {
+    const TTL_MS: u128 = 3_600_000;
+    // A response may ignore one step of the store's clock, and both ends of an interval are rounded to milliseconds.
+    const TOLERANCE_MS: u128 = 4 + 2;
+    // The store's clock stands still for much longer than this while no key is about to expire.
+    const IDLE: Duration = Duration::from_millis(30);
+
+    let server = Server::start();
+    let client = &mut open(&server);
+    expect(client, &format!("SET k v PX {TTL_MS}; HSET h f v"), &["OK", ONE]);
+    expect(client, &format!("HPEXPIRE h {TTL_MS} FIELDS 1 f"), &["[(integer) 1]"]);
+    let set_at = Instant::now();
+
+    let check = |name: &str, read: &mut dyn FnMut() -> u128| {
+        for _ in 0..3 {
+            let idle_since = Instant::now();
+            eventually(|| idle_since.elapsed() >= IDLE);
+
+            let ttl_ms_max = TTL_MS - set_at.elapsed().as_millis() + TOLERANCE_MS;
+            let ttl_ms = read();
+            assert!(ttl_ms <= ttl_ms_max, "{name}: expected at most {ttl_ms_max} ms, found {ttl_ms} ms");
+        }
+    };
+
+    let long_transaction = format!("MULTI; {}PTTL k; EXEC", "GET k; ".repeat(100));
+    for commands in [
+        "PTTL k",
+        "HPTTL h FIELDS 1 f",
+        "MULTI; GET k; PTTL k; EXEC",
+        "MULTI; HPTTL h FIELDS 1 f; EXEC",
+        "MULTI; SET other v; PTTL k; EXEC",
+        &long_transaction,
+        r#"EVAL_RO "return redis.call('PTTL', KEYS[1])" 1 k"#,
+        r#"MULTI; EVAL "return 1" 0; PTTL k; EXEC"#,
+    ] {
+        check(commands, &mut || {
+            expect(client, commands, &[]);
+            let replies = Vec::from_iter(commands.split("; ").map(|_| client.read().to_string()));
+            number_after(&replies.concat(), "(integer) ")
+        });
+    }
+
+    for (head, body, label) in [
+        ("GET /v1/ttl/k", "", r#""ttl_ms":"#),
+        ("POST /v1/mget", r#"{"keys":["k"]}"#, r#""ttl_ms":"#),
+        ("POST /v1/txn", r#"{"ops":[{"op":"get","key":"k"}]}"#, r#""ttl_ms":"#),
+        ("POST /v1/redis/multi-exec", r#"[["GET","k"],["PTTL","k"]]"#, r#""result":"#),
+    ] {
+        check(head, &mut || number_after(&ask(server.address(), head, body.as_bytes()).text(), label));
+    }
+
+    let transaction = begin(server.address(), "read-only");
+    check("an open transaction", &mut || number_after(&transaction.ask("GET /v1/ttl/k", b"").text(), r#""ttl_ms":"#));
 }
