@@ -30,6 +30,8 @@ class Case:
     responses: int | None = None
     # A pattern for the errors that are correct, such as those of documented limits. The errors of a full store need no entry.
     errors: str | None = None
+    # A Redis command that runs once before the clients start.
+    setup: str | None = None
     # A Redis command that another client repeats, to give subscribers, watches or blocked clients something to receive.
     feed: str | None = None
     # The most times that clients which read are fed. A watch that falls behind by more than its backlog ends, as documented.
@@ -44,6 +46,7 @@ class Options(TypedDict, total=False):
     depth: int
     responses: int
     errors: str
+    setup: str
     feed: str
     feeds_max: int
     dataset: Dataset

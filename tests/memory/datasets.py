@@ -2,7 +2,11 @@
 
 from enum import Enum
 
+from harness.bounds import MIB
+
 from .templates import key
+
+MEMORY_MAX = 128 * MIB
 
 NEW_PREFIX = "new"
 
@@ -54,9 +58,11 @@ LONG_VALUES: Contents = {
 KILOBYTES: Contents = {f"v{batch}:0": [f"mset [v{batch}:# KILOBYTE]1000"] for batch in range(100)}
 TEN_KILOBYTES: Contents = {f"v{batch}:0": [f"mset [v{batch}:# {'KILOBYTE' * 10}]100"] for batch in range(100)}
 
+MEBIBYTE: Contents = {key("mebibyte"): [f"set @mebibyte {'v' * MIB}"]}
+
 
 class Dataset(Enum):
-    """The contents of a store, and the share of `memory.max` up to which other keys fill it."""
+    """The contents of a store, the share of `memory.max` up to which other keys fill it, and `memory.max`."""
 
     COMMON = (COMMON, 0.9)
     SORTED_SETS = (SORTED_SETS, 0.9)
@@ -64,7 +70,10 @@ class Dataset(Enum):
     KILOBYTES = (KILOBYTES, 0.9)
     TEN_KILOBYTES = (TEN_KILOBYTES, 0.9)
     EMPTY = (Contents(), 0.0)
+    # A large response can use most of the memory of a small, nearly empty store.
+    SMALL = (MEBIBYTE, 0.0, 16 * MIB)
 
-    def __init__(self, contents: Contents, fullness: float) -> None:
+    def __init__(self, contents: Contents, fullness: float, memory_max: int = MEMORY_MAX) -> None:
         self.contents = contents
         self.fullness = fullness
+        self.memory_max = memory_max

@@ -8,7 +8,7 @@ from harness.rdb import compressed_list_payload
 from harness.resp import encode
 
 from .case import Case, Options, redis
-from .templates import MANY, key
+from .templates import MANY, expand, key
 
 EXEMPT = {"shutdown": "it stops the server"}
 
@@ -115,6 +115,9 @@ LONG_REPLY_PIPELINES = "command; command docs; command list; client list; config
 SCRIPT = 'return redis.call("get",KEYS[1])'
 SCRIPT_SHA = hashlib.sha1(SCRIPT.encode()).hexdigest()
 
+LONG_SCRIPT = "--VALUE"
+LONG_SCRIPT_SHA = hashlib.sha1(expand(LONG_SCRIPT)[0].encode()).hexdigest()
+
 LIBRARY = (
     '#!lua name=l\nredis.register_function{function_name="f", flags={"no-writes"}, callback=function(KEYS) ' + SCRIPT + " end}"
 )
@@ -168,6 +171,7 @@ REDIS_CASES = [
     redis("evalsha-reply", f"script load '{SCRIPT}'", f"evalsha {SCRIPT_SHA} 1 @paged"),
     redis("evalsha_ro-reply", f"script load '{SCRIPT}'", f"evalsha_ro {SCRIPT_SHA} 1 @paged"),
     redis("script-show-reply", f"script load '{SCRIPT}'", f"script show {SCRIPT_SHA}", clients=100, depth=100),
+    redis("script-show-value", f"script show {LONG_SCRIPT_SHA}", setup=f"script load {LONG_SCRIPT}", clients=100),
     redis("fcall-reply", LOAD_LIBRARY, "fcall f 1 @paged"),
     redis("fcall_ro-reply", LOAD_LIBRARY, "fcall_ro f 1 @paged"),
     redis("function-list-reply", f"function load replace '{LIBRARY} --MEGABYTE'", "function list withcode", "function dump"),

@@ -147,6 +147,14 @@ COMMANDS = [
     *route("reply", "GET /v1/functions"),
     *command_cases("/v1/redis/pipeline"),
     *command_cases("/v1/redis/multi-exec"),
+    *route(
+        "small-store",
+        "POST /v1/redis/pipeline",
+        lambda: [expand("get @mebibyte")] * 100,
+        clients=1,
+        errors="OOM the command was",
+        dataset=Dataset.SMALL,
+    ),
 ]
 
 STREAMS = [

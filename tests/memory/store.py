@@ -18,8 +18,6 @@ from .cap import Cap
 from .datasets import NEW_PREFIX, Dataset
 from .templates import MACROS, expand, key
 
-MEMORY_MAX = 128 * MIB
-
 # The filler is written in batches of about 1 MB. FILLER_KEY is the first key of the first batch.
 FILLER_BATCH = "mset [filler:{}:# " + "KILOBYTE" * 8 + "]125"
 FILLER_KEY = "filler:0:0"
@@ -48,11 +46,11 @@ class Store:
     def __init__(self, lab: Lab, topology: Topology, dataset: Dataset, kill: bool, code_allowance: int) -> None:
         self.topology = topology
         self.dataset = dataset
-        self.cluster = new_cluster(lab, topology.mode, {"memory.max": MEMORY_MAX}).start_and_wait()
+        self.cluster = new_cluster(lab, topology.mode, {"memory.max": dataset.memory_max}).start_and_wait()
         self.cluster.wait_until_balanced()
 
         # The store has few partitions, so it does not get the margin that 64 partitions need.
-        bound = memory_bound(MEMORY_MAX, clustered=topology.mode is not Mode.STANDALONE, partitioned=False)
+        bound = memory_bound(dataset.memory_max, clustered=topology.mode is not Mode.STANDALONE, partitioned=False)
         self.cap = Cap(self.cluster.nodes, bound + code_allowance, kill)
         lab.cleanup.callback(self.cap.stop)
 
@@ -76,7 +74,7 @@ class Store:
             self._create(name)
 
         filler: list[str] = []
-        while self._used_bytes() < self.dataset.fullness * MEMORY_MAX - MIB / 2:
+        while self._used_bytes() < self.dataset.fullness * self.dataset.memory_max - MIB / 2:
             filler.append(FILLER_BATCH.format(len(filler)))
             self._write(filler[-1:])
         self._contents[FILLER_KEY] = filler
@@ -107,12 +105,14 @@ class Store:
         wait_while(self._delete_late_keys)
 
     def probe(self, node: Server) -> None:
-        """Checks that small requests of a new client succeed. The SET may fail only if the case has added data."""
+        """Checks that small requests of a new client succeed. The SET may fail only if the case has filled the store."""
         with node.connect() as connection:
             connection.call("PING")
             connection.call("GET", "k1")
             [reply] = connection.pipeline([("SET", key(NEW_PREFIX + "-probe"), "v")])
-            is_full = is_error(reply, "OOM") and data_bytes(stats(node)) > data_bytes(self._filled[node])
+            # In a small store, a large response that is not read counts towards `memory.max`, and fills it.
+            may_be_full = self.dataset is Dataset.SMALL
+            is_full = is_error(reply, "OOM") and (may_be_full or data_bytes(stats(node)) > data_bytes(self._filled[node]))
             expect(not is_error(reply) or is_full, f"a small SET failed while other clients stalled: {reply}")
             connection.call("DEL", key(NEW_PREFIX + "-probe"))
 

@@ -15,10 +15,11 @@ from harness.server import UNAVAILABLE, Server
 from memory import across
 from memory.case import Case
 from memory.cases import CASES
-from memory.datasets import Dataset
+from memory.datasets import MEMORY_MAX, Dataset
 from memory.load import Behaviour, Load
-from memory.store import MEMORY_MAX, Store, Topology
+from memory.store import Store, Topology
 from memory.stores import Stores
+from memory.templates import expand
 
 CASES_BY_NAME = {case.name: case for case in CASES}
 
@@ -35,9 +36,9 @@ SAMPLE = {
     Topology.STANDALONE: {
         Behaviour.READ: (
             "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset "
-            "get-export-long-member"
+            "get-export-long-member post-redis-pipeline-small-store"
         ),
-        Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages",
+        Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages script-show-value",
         Behaviour.PARTIAL: "many-sets exec-values post-mset-value",
     },
     Topology.LEADER: {Behaviour.READ: "many-sets", Behaviour.NO_READ: "many-lranges"},
@@ -135,6 +136,8 @@ def test_a_commit_across_partitions_is_refused_before_the_bound(stores: Stores) 
 def run_case(store: Store, case: Case, behaviour: Behaviour) -> None:
     store.fill()
     entry = store.entry()
+    if case.setup:
+        entry.call(*expand(case.setup))
 
     with ExitStack() as clients:
         load = Load(case, entry, store.cluster.nodes, clients)

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
+
 /// The SHA-1 hash of a script's source, which clients use to identify the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 20]);
@@ -37,7 +39,7 @@ impl fmt::Display for Digest {
 #[derive(Debug)]
 pub struct Script {
     digest: Digest,
-    text: Box<[u8]>,
+    text: Bytes,
     /// The offset of the Lua code. After a `#!` line it points at the newline, so that line numbers stay correct.
     code_start: usize,
     is_read_only: bool,
@@ -56,7 +58,7 @@ impl Script {
         }
         Ok(Script {
             digest: Digest::of(text),
-            text: text.into(),
+            text: Bytes::copy_from_slice(text),
             code_start,
             is_read_only,
             is_reused: AtomicBool::new(false),
@@ -68,6 +70,11 @@ impl Script {
     }
 
     pub fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// Returns the text in a form that a reply can share instead of copying it.
+    pub fn shared_text(&self) -> &Bytes {
         &self.text
     }
 

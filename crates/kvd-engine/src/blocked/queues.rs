@@ -4,13 +4,19 @@
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 
 use kvd_types::{Key, Kind};
 
 use super::wakeup::Wakeup;
 
-/// The IDs of waiting clients. IDs increase, so the set is a FIFO queue.
-type Queue = BTreeSet<u64>;
+/// The IDs of the clients that wait for one key. IDs increase, so their order is that of a FIFO queue.
+#[derive(Clone, Debug)]
+struct Queue {
+    /// The first client is kept apart, so that a client with many keys needs no allocation for each queue.
+    first: u64,
+    later: BTreeSet<u64>,
+}
 
 /// The name of a stream's consumer group, or `None` for all other clients.
 type Group = Option<Vec<u8>>;
@@ -46,9 +52,13 @@ impl Queues {
 
         let mut is_woken = only_reads(kind, &group);
         for key in &keys {
-            let queue = self.by_key.entry((kind as u8, key.clone(), group.clone())).or_default();
-            is_woken |= queue.is_empty();
-            queue.insert(self.last_id);
+            let entry = self.by_key.entry((kind as u8, key.clone(), group.clone()));
+            let queue = entry.or_insert(Queue { first: self.last_id, later: BTreeSet::new() });
+            if queue.first == self.last_id {
+                is_woken = true;
+            } else {
+                queue.later.insert(self.last_id);
+            }
         }
 
         self.clients.insert(self.last_id, Client { keys, kind, group, is_woken, has_turn: false });
@@ -75,8 +85,8 @@ impl Queues {
             |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
         let mut woken = Vec::new();
         for ((_, _, group), queue) in queues {
-            let count = if only_reads(kind, group) { queue.len() } else { 1 };
-            woken.extend(queue.iter().copied().take(count).filter(&mut wake));
+            let later = queue.later.iter().copied().take(if only_reads(kind, group) { usize::MAX } else { 0 });
+            woken.extend(iter::once(queue.first).chain(later).filter(&mut wake));
         }
         woken
     }
@@ -92,7 +102,7 @@ impl Queues {
         let by_key: &ByKey<'k> = &self.by_key;
         let is_any_awake = keys.try_fold(false, |is_any_awake, key| {
             let queue = by_key.get(&(kind as u8, key.borrow(), None))?;
-            let first = self.clients.get(queue.first()?)?;
+            let first = self.clients.get(&queue.first)?;
             Some(is_any_awake || first.is_woken || first.has_turn)
         });
         is_any_awake == Some(true)
@@ -132,7 +142,13 @@ impl Queues {
         let client = self.clients.remove(&id)?;
         for key in &client.keys {
             let name = (client.kind as u8, key.clone(), client.group.clone());
-            if self.by_key.get_mut(&name).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
+            // The client may have named the key twice.
+            let Some(queue) = self.by_key.get_mut(&name) else { continue };
+            if queue.first != id {
+                queue.later.remove(&id);
+            } else if let Some(next) = queue.later.pop_first() {
+                queue.first = next;
+            } else {
                 self.by_key.remove(&name);
             }
         }

@@ -14,6 +14,9 @@ use crate::body::json_text::{ESCAPE_BYTES_MAX, escaped_len};
 /// A result of up to this many bytes is sent even if the response is full, so that a client learns the result of each write.
 const SHORT_RESULT_BYTES: usize = 512;
 
+/// The most that a reply adds to a full response: a short result with its escapes and framing, or an error.
+const FINAL_RESULT_BYTES_MAX: usize = 2 * SHORT_RESULT_BYTES;
+
 /// The error that replaces a result for which the response has no capacity.
 const TOO_LARGE: &str = "ERR the command was executed, but its result was dropped because the response would exceed \
      limits.batch_bytes_max; request less data at once, and read binary data with Upstash-Encoding: base64";
@@ -47,6 +50,8 @@ pub struct ReplyEncoder {
     overflow_error: &'static str,
     /// The number of replies that precede the reply to EXEC and have not arrived yet.
     queued: usize,
+    /// An upper bound on the number of results that the response still lacks.
+    missing_results: usize,
     failure: Option<Outcome>,
     /// The number of missing elements in each open array of the current result.
     open_arrays: Vec<usize>,
@@ -108,6 +113,7 @@ impl ReplyEncoder {
             has_overflowed: false,
             overflow_error: TOO_LARGE,
             queued: if request.shape == Shape::Transaction { replies - 1 } else { 0 },
+            missing_results: replies,
             failure: None,
             open_arrays: Vec::new(),
         }
@@ -135,15 +141,21 @@ impl ReplyEncoder {
         bytes.min(self.spare_bytes() + self.spare_bytes() / 3) + SHORT_RESULT_BYTES
     }
 
-    /// Returns the size of the allocation that [`ReplyEncoder::reserve`] would make, or `bytes` if it needs none.
+    /// Returns how much memory the response uses for `bytes` more. That includes any copy that [`ReplyEncoder::reserve`] makes.
     pub fn reallocated_bytes(&self, bytes: usize) -> usize {
         let len = self.json.len();
-        if self.json.capacity() - len >= bytes { bytes } else { len + bytes }
+        if self.json.capacity() - len >= self.with_end(bytes) { bytes } else { len + bytes }
     }
 
-    /// Makes room for `bytes` more.
+    /// Makes room for `bytes` more, and for the end of the response.
     pub fn reserve(&mut self, bytes: usize) {
-        self.json.reserve(bytes);
+        self.json.reserve(self.with_end(bytes));
+    }
+
+    /// Adds the space that the remaining results need once the response is full. Without that space, a response that has run out
+    /// of memory would be copied to append its errors. A short response gets only its own size, because its copy is cheap.
+    fn with_end(&self, bytes: usize) -> usize {
+        bytes + (self.missing_results * FINAL_RESULT_BYTES_MAX).min(self.json.len() + bytes)
     }
 
     /// Makes the response full, for lack of memory.
@@ -207,6 +219,7 @@ impl ReplyEncoder {
 
     /// Converts one reply to an object with the field `result` or `error`.
     fn write_result(&mut self, replies: &mut Output) {
+        self.missing_results = self.missing_results.saturating_sub(1);
         if self.shape != Shape::Single {
             self.json.push(if self.json.is_empty() { b'[' } else { b',' });
         }
@@ -377,6 +390,31 @@ mod tests {
             panic!("the pipeline failed")
         };
         assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), json!([{"error": TOO_LARGE}, {"result": [3]}]));
+    }
+
+    #[test]
+    fn a_response_without_memory_ends_without_a_copy() {
+        const REPLIES: usize = 100;
+        let request = RedisRequest { shape: Shape::Pipeline, database: Database::ZERO, is_base64: false };
+        let mut encoder = ReplyEncoder::new(request, REPLIES, &Limits::DEFAULT);
+        let value = vec![b'v'; 1 << 20];
+        let reply = || {
+            let mut output = Output::default();
+            output.extend(format!("${}\r\n", value.len()).as_bytes());
+            output.extend(&value);
+            output.extend(b"\r\n");
+            output
+        };
+
+        encoder.reserve(encoder.appended_bytes_max(&reply()));
+        encoder.append(&mut reply());
+        let capacity = encoder.json.capacity();
+
+        encoder.drop_large_results();
+        for _ in 1..REPLIES {
+            encoder.append(&mut reply());
+        }
+        assert!(encoder.bytes() < capacity);
     }
 
     #[test]

@@ -85,7 +85,7 @@ pub(crate) async fn answer<C: Caller>(caller: &mut C, shared: &Shared, action: &
         Action::ScriptShow(digest) => {
             caller.authorize(&Access::Settings)?;
             let script = caller.script(digest).ok_or(RespError::Borrowed("NOSCRIPT No matching script."))?;
-            caller.output().bulk(script.text());
+            caller.output().value(script.shared_text());
         }
         Action::ScriptFlush => {
             caller.flush_scripts().await?;

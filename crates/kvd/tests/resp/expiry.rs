@@ -184,7 +184,7 @@ fn no_read_reports_an_outdated_ttl() {
     const TTL_MS: u128 = 3_600_000;
     // A response may ignore one step of the store's clock, and both ends of an interval are rounded to milliseconds.
     const TOLERANCE_MS: u128 = 4 + 2;
-    // The store's clock stands still for much longer than this while no key is about to expire.
+    // The store's clock is not updated for much longer than this while no key is about to expire.
     const IDLE: Duration = Duration::from_millis(30);
 
     let server = Server::start();

@@ -11,7 +11,7 @@ use kvd_engine::Position;
 use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::{Access, AttemptSite, SMALL_BYTES, Store, StoreError, Turn, Waiter, claims};
+use kvd_store::{Access, AttemptSite, CommandRef, SMALL_BYTES, Store, StoreError, Turn, Waiter, claims};
 use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -115,7 +115,11 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
         })
     };
 
-    let Some((mut result, position, _)) = execute::execute(session, Runnable::Brief(command), &|_| true).await else {
+    // A brief command with many keys would be copied once more when it moves to a blocking thread.
+    let is_long = CommandRef::Brief(&command).has_many_items();
+    let runnable = if is_long { Runnable::Long(command.into_owned()) } else { Runnable::Brief(command) };
+
+    let Some((mut result, position, _)) = execute::execute(session, runnable, &|_| true).await else {
         return Attempt::Failed;
     };
     if let Ok(Reply::Transaction { mut replies, .. }) = result {
