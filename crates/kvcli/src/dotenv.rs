@@ -8,7 +8,7 @@ use crate::syntax::is_windows_path;
 const BLANKS: [char; 2] = [' ', '\t'];
 
 /// A `NAME=VALUE` entry.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Assignment {
     /// The line on which the entry starts, counted from 1.
     pub(crate) line: usize,
@@ -16,6 +16,8 @@ pub(crate) struct Assignment {
     pub(crate) value: String,
     /// Whether a shell would have expanded a variable or a command in the value.
     pub(crate) has_expansion: bool,
+    /// Whether quotes or a comment were removed from the value.
+    pub(crate) has_quotes_or_comment: bool,
 }
 
 /// A syntax error in the entry that starts on `line`.
@@ -73,7 +75,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Assignment>, ParseError> {
             None => {
                 let error = |reason| ParseError { line, reason };
                 let (name, value) = split_name(rest).ok_or(error("expected NAME=VALUE or a # comment"))?;
-                let mut assignment = Assignment { line, name: name.into(), value: String::new(), has_expansion: false };
+                let mut assignment = Assignment { line, name: name.into(), ..Assignment::default() };
                 let after = read_value(value, &mut assignment).map_err(error)?;
                 assignments.push(assignment);
                 after
@@ -111,8 +113,10 @@ fn read_value<'t>(text: &'t str, into: &mut Assignment) -> Result<&'t str, &'sta
         let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with(BLANKS));
         into.value = line[..comment.unwrap_or(line.len())].trim_matches(BLANKS).to_owned();
         into.has_expansion = into.value.contains(['$', '`']);
+        into.has_quotes_or_comment = comment.is_some();
         return Ok(after);
     }
+    into.has_quotes_or_comment = true;
 
     // Shells write an apostrophe by joining quoted parts: 'it'\''s' or 'it'"'"'s'.
     loop {

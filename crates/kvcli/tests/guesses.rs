@@ -139,19 +139,62 @@ fn properties_are_read_as_java_reads_them() {
 fn env_files_with_the_extension_of_properties_do_not_lose_keys_silently() {
     let (_server, user) = start();
 
-    for (text, env_pairs) in [("app:1=x\napp:2=y", "app:1\tx\napp:2\ty\n"), ("export a=1\nexport b=2", "a\t1\nb\t2\n")]
-    {
-        write(&user, "app.properties", text.as_bytes());
-        assert!(user.ok("kvcli import -q app.properties").contains("--format env"), "{text}");
-        assert_eq!(user.ok("kvcli import -q app.properties --format properties"), "");
-        assert_eq!(take_pairs(&user).lines().count(), 1);
+    write(&user, "app.properties", b"app:1=x\napp:2=y");
+    assert!(user.ok("kvcli import -q app.properties").contains("--format env"));
+    assert!(!user.ok("kvcli import -q app.properties --format properties").contains("--format env"));
+    assert_eq!(take_pairs(&user).lines().count(), 1);
 
-        assert_eq!(user.ok("kvcli import -q app.properties --format env"), "");
-        assert_eq!(take_pairs(&user), env_pairs);
-    }
+    assert_eq!(user.ok("kvcli import -q app.properties --format env"), "");
+    assert_eq!(take_pairs(&user), "app:1\tx\napp:2\ty\n");
 
     write(&user, "app.properties", b"a=1\na=2");
-    assert_eq!(user.ok("kvcli import -q app.properties"), "");
+    assert!(!user.ok("kvcli import -q app.properties").contains("--format env"));
+}
+
+#[test]
+fn env_files_with_the_extension_of_properties_are_recognized_or_cause_a_warning() {
+    let (_server, user) = start();
+
+    for (text, expected, has_warning) in [
+        ("export HOST=db\n", "HOST\tdb\n", false),
+        ("# comment\nA='x y'\n  export\tB=\"2\"\n", "A\tx y\nB\t2\n", false),
+        ("A='C:\\users'\n", "A\tC:\\\\users\n", false),
+        ("A='x y'\n", "A\t'x y'\n", true),
+        ("A=1\nB=\"2\"\n", "A\t1\nB\t\"2\"\n", true),
+        ("A=1 # one\n", "A\t1 # one\n", true),
+        ("export A=1\n! comment\n", "export\tA=1\n", true),
+        ("export = export=1\n", "export\texport=1\n", false),
+        ("A=x \\\n  export B=1\n", "A\tx export B=1\n", false),
+        ("A=say \"hi\"\nB=#fff\n", "A\tsay \"hi\"\nB\t#fff\n", false),
+    ] {
+        let windows_text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16: Vec<u8> = windows_text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), windows_text.as_bytes(), &utf16] {
+            write(&user, "app.properties", bytes);
+            for command in ["import", "set --from"] {
+                let printed = user.ok(&format!("kvcli {command} app.properties -q"));
+                assert_eq!(printed.contains("--format env"), has_warning, "{command} {text:?}: {printed}");
+                assert_eq!(take_pairs(&user), expected, "{command} {text:?}");
+            }
+        }
+    }
+
+    write(&user, "app.properties", b"export A='1'\n");
+    assert_eq!(user.ok("kvcli import -q app.properties --format properties"), "");
+    assert_eq!(take_pairs(&user), "export\tA='1'\n");
+}
+
+#[test]
+fn an_env_export_with_the_extension_of_properties_causes_a_warning_but_no_question() {
+    let (_server, user) = start();
+    user.ok("kvcli set 'A=two words' && kvcli export --format env -f app.properties");
+
+    let mut terminal = user.on_terminal("exec kvcli import app.properties");
+    terminal.wait_for("--format env");
+    assert_eq!(terminal.finish().0.code(), Some(0));
+
+    assert_eq!(user.ok("kvcli import -q app.properties --format env"), "");
+    assert_eq!(take_pairs(&user), "A\ttwo words\n");
 }
 
 #[test]

@@ -76,7 +76,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
             }
         }
         FileFormat::Env => env(&file, &text, options, files),
-        FileFormat::Properties => java_properties::items(&file, &text, options, files),
+        FileFormat::Properties => properties(&file, &text, options, files),
         FileFormat::Consul | FileFormat::Wrangler => {
             Dump::List(Some(format)).items(&file, &text, &Partial::default(), files)?.collect()
         }
@@ -104,6 +104,48 @@ pub(super) fn env(file: &str, bytes: &[u8], options: FileOptions, files: &mut Fi
         ));
     }
     Ok(items)
+}
+
+/// Reads the pairs of a Java properties file. If only its name suggests that format, it may be a `.env` file instead.
+pub(super) fn properties(
+    file: &str,
+    bytes: &[u8],
+    options: FileOptions,
+    files: &mut Files,
+) -> Result<Vec<Item>, Failure> {
+    if options.format.is_some() {
+        return java_properties::items(file, bytes, options, files);
+    }
+
+    let text = String::from_utf8_lossy(bytes);
+    let has_export = java_properties::has_export_line(&text);
+    let is_valid_env = env_items(file, bytes, &mut Files::default()).is_ok();
+    if !is_valid_env {
+        if has_export {
+            files.warnings.push(format!(
+                "{file} is not a valid .env file, so it is read as in Java, where `export NAME=VALUE` sets the key `export`; \
+                 add --format env to see the error, or --format properties to confirm"
+            ));
+        }
+        return java_properties::items(file, bytes, options, files);
+    }
+
+    let ambiguous = dotenv::parse(&text).into_iter().flatten().find(|entry| entry.has_quotes_or_comment);
+    let is_invalid_java = || java_properties::items(file, bytes, options, &mut Files::default()).is_err();
+    if has_export || ambiguous.is_some() && is_invalid_java() {
+        files.notes.push(format!("{file}: the file has the syntax of a .env file, so it is not read as in Java"));
+        return env_items(file, bytes, files);
+    }
+
+    if let Some(entry) = ambiguous {
+        files.warnings.push(format!(
+            "{file}:{}: the file is read as in Java, where quotes and a trailing # comment are part of the value; \
+             add --format env to remove them, or --format properties to keep them",
+            entry.line
+        ));
+    }
+    java_properties::items(file, bytes, options, files)
+        .map_err(|failure| failure.hint("if this is a .env file, add --format env"))
 }
 
 fn env_items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {

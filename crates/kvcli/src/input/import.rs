@@ -10,11 +10,11 @@ use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
 
 use super::dumps::Dump;
-use super::file::{env, line_parser, ndjson, object};
+use super::file::{env, line_parser, ndjson, object, properties};
 use super::item::{FileOptions, Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::json::check_syntax;
 use super::omitted::{Partial, SkippedCounts};
-use super::{Files, detect, java_properties, rdb, shell_quote};
+use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -117,7 +117,7 @@ pub(crate) fn open_import(
         }
         FileFormat::Properties => {
             text.read_to_end(&mut head).map_err(read_error)?;
-            let items = java_properties::items(file, &head, form, files)?;
+            let items = properties(file, &head, form, files)?;
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
         }
         FileFormat::Consul | FileFormat::Wrangler => {

@@ -53,6 +53,15 @@ pub(super) fn items(file: &str, bytes: &[u8], options: FileOptions, files: &mut 
     Ok(items)
 }
 
+/// Returns whether a line has the form `export NAME=VALUE`, which Java would read as the key `export`.
+pub(super) fn has_export_line(text: &str) -> bool {
+    logical_lines(text).iter().any(|(_, line)| {
+        let (name, value) = split(line);
+        let has_env_name = dotenv::split_name(line).is_some_and(|(env_name, _)| value.starts_with(env_name));
+        name == "export" && has_env_name && !line[name.len()..].trim_start_matches(BLANKS).starts_with(SEPARATORS)
+    })
+}
+
 /// Joins continued lines, and drops comments and blank lines. Each result has the number of its first line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let text = text.replace("\r\n", "\n");

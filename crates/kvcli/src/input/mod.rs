@@ -60,6 +60,8 @@ pub(crate) struct Files {
     stdin: Stdin,
     /// Notes for standard error about how the files were interpreted.
     pub(crate) notes: Vec<String>,
+    /// Warnings that are printed even with `--quiet`, and never lead to a question.
+    pub(crate) warnings: Vec<String>,
     /// Warnings about input that has probably been misread, for [`Output::doubt`](crate::render::Output::doubt).
     pub(crate) doubts: Vec<String>,
 }

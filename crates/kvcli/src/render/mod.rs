@@ -151,9 +151,10 @@ impl Output {
         Ok(())
     }
 
-    /// Prints and clears the notes about how the input files were interpreted.
+    /// Prints and clears the notes and warnings about how the input files were interpreted.
     pub(crate) fn notes(&mut self, files: &mut Files) -> io::Result<()> {
-        files.notes.drain(..).try_for_each(|note| self.note(note))
+        files.notes.drain(..).try_for_each(|note| self.note(note))?;
+        files.warnings.drain(..).try_for_each(|warning| self.warn(warning))
     }
 
     /// Returns whether a progress bar may be drawn on standard error.
