@@ -1,5 +1,8 @@
 //! `--prefix` of `expire`, `persist`, `copy` and `import`, and `diff`.
 
+use std::io::{self, Write as _};
+use std::net::TcpStream;
+
 use kvd_testkit::Server;
 
 use crate::user::User;
@@ -86,4 +89,19 @@ fn a_file_equals_the_prefix_that_it_was_imported_to() {
 
     let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples/collections-redis-8.8.rdb");
     user.ok(&format!("kvcli import {snapshot} --prefix redis/ && kvcli diff redis/ -f {snapshot}"));
+}
+
+#[test]
+fn reads_by_prefix_are_not_counted_and_the_descriptions_say_so() {
+    let server = Server::start();
+    let user = User::at(server.url());
+    user.ok("kvcli set a/1=1,a/2=2 && kvcli get a/1 && kvcli get --prefix a/ && kvcli export a/");
+    assert_eq!(user.json("kvcli stats")["ops"]["get"], 1);
+
+    assert!(user.ok("kvcli stats --help").contains("ops.get counts the keys that are read by name"));
+    for path in ["/metrics", "/openapi.json"] {
+        let mut stream = TcpStream::connect(server.address()).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+        assert!(io::read_to_string(stream).unwrap().contains("Listings and exports are not counted"), "{path}");
+    }
 }

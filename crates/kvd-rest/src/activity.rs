@@ -96,7 +96,7 @@ pub struct Sample {
     pub requests: u64,
     /// The number of error responses. A key that is not found is not an error.
     pub errors: u64,
-    /// The number of keys read.
+    /// The number of keys read by name. Listings and exports are not counted, even if they return values.
     pub gets: u64,
     /// The number of reads that found the key.
     pub hits: u64,

@@ -97,7 +97,8 @@ fn text(
     text.databases(stats);
 
     let ops = &stats.ops;
-    text.family("kvd_operations_total", COUNTER, "Operations by type, counted per key.");
+    let help = "Operations by type, counted per key. Listings and exports are not counted, even if they return values.";
+    text.family("kvd_operations_total", COUNTER, help);
     for (op, count) in [("get", ops.get), ("set", ops.set), ("delete", ops.delete)] {
         text.sample("kvd_operations_total", &[("op", op)], count);
     }

@@ -390,6 +390,8 @@ Examples:
     ///
     /// In a cluster, the statistics cover one member, and the leader counts the writes. With partitions, the data and the
     /// operations cover all reachable nodes.
+    ///
+    /// ops.get counts the keys that are read by name. It omits listings and exports, and therefore `get --prefix`.
     #[command(
         visible_alias = "metrics",
         after_help = "\

@@ -172,7 +172,7 @@ pub struct ClockStats {
 /// Operation counts by type. A batch counts once per key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationStats {
-    /// The number of keys read.
+    /// The number of keys read by name. Listings and exports are not counted, even if they return values.
     pub get: u64,
     /// The number of keys written.
     pub set: u64,
