@@ -7,15 +7,19 @@ use kvd_client::{Member, MemberEdit, MembersChanged};
 use super::{View, document};
 use crate::escape::escape;
 
+/// Formats a score as the server does in a Redis reply.
+pub(crate) fn score_text(score: f64) -> String {
+    let mut text = String::new();
+    kvd_resp::double::format(score, |bytes| text.push_str(&String::from_utf8_lossy(bytes)));
+    text
+}
+
 /// Returns the escaped columns of a member.
 fn columns(member: &Member) -> Vec<String> {
     match member {
         Member::Value(value) => vec![escape(value)],
         Member::Field { field, value, .. } => vec![escape(field), escape(value)],
-        Member::Scored { value, score } if *score != 0.0 && !(1e-6..1e21).contains(&score.abs()) => {
-            vec![escape(value), format!("{score:e}")]
-        }
-        Member::Scored { value, score } => vec![escape(value), score.to_string()],
+        Member::Scored { value, score } => vec![escape(value), score_text(*score)],
         Member::Entry { id, fields } => {
             let fields = fields.iter().flat_map(|(field, value)| [escape(field), escape(value)]);
             id.iter().map(ToString::to_string).chain(fields).collect()
