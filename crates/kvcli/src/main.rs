@@ -33,10 +33,11 @@ fn main() -> ExitCode {
 
     kvd_files::use_builtin_name_services();
 
-    let cli = flags::Cli::parse_args();
+    let mut cli = flags::Cli::parse_args();
     let mut output = render::Output::new(&cli.global);
+    let decoded = options::decode_keys(&mut cli, None, &mut output);
     let connect = || Connection::find(&cli.global);
-    let checked = options::check(&cli, Inherited::Environment, &mut output, &connect);
+    let checked = decoded.and_then(|()| options::check(&cli, Inherited::Environment, &mut output, &connect));
     match checked.and_then(|()| run(&cli, &mut output, &mut Files::default(), &connect)) {
         Ok(exit) => exit.into(),
         Err(failure) => {

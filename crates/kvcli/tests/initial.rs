@@ -165,6 +165,33 @@ fn kvcli_prints_the_initial_keys_like_changes() {
 }
 
 #[test]
+fn kvcli_marks_the_end_of_the_initial_keys_on_request() {
+    let server = Server::start_with(&[]);
+    let user = User::at(server.url());
+    user.ok("kvcli set s/a=1");
+
+    // `sed` waits for the lines, so it ends only if kvcli flushes them.
+    let watch = |arguments: &str, reader: &str| {
+        let watch = format!("sh -c 'echo $$ > pid; exec kvcli watch --initial {arguments}'");
+        // The shell reports the signal on standard error.
+        user.ok(&format!("exec 2> log; {watch} | ({reader}; kill $(cat pid))"))
+    };
+    for (arguments, expected) in [
+        ("s/", "1\tset\ts/a\t1\n1\tinitial-end"),
+        ("s/ -o raw", "s/a\n1\tinitial-end"),
+        ("none/", "1\tinitial-end"),
+        ("none/ -o table", "1  initial-end"),
+        ("none/ -o json", r#"{"revision":1,"events":[{"op":"initial-end"}]}"#),
+        ("none/ -o ndjson", r#"{"revision":1,"op":"initial-end"}"#),
+    ] {
+        assert_eq!(watch(&format!("--mark-end {arguments}"), "sed /initial-end/q").trim(), expected, "{arguments}");
+    }
+
+    let next_line = "read -r first; kvcli incr s/a > out; head -1";
+    assert_eq!(watch("s/", next_line), "2\tset\ts/a\t2\n");
+}
+
+#[test]
 fn a_command_runs_at_the_start_even_without_keys() {
     let (_server, user) = User::with_token("--write=c/");
     let script = r#"echo $KVD_WATCH_INCOMPLETE $(cat) >> runs; kvcli exists c/a && kill $PPID || kvcli set c/a=1"#;

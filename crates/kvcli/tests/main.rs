@@ -15,6 +15,7 @@ mod hints;
 mod initial;
 mod interrupted;
 mod jobs;
+mod key_formats;
 mod list_ranges;
 mod live;
 mod members;

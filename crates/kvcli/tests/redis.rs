@@ -73,3 +73,21 @@ fn errors_have_the_exit_codes_of_the_other_commands() {
     }
     assert_eq!(user.ok("kvcli get app:a"), "1");
 }
+
+#[test]
+fn standard_input_can_replace_any_argument() {
+    let server = Server::start();
+    let user = User::at(server.url());
+    user.ok("kvcli set a=new,b=old && kvcli redis -o raw dump a > a.dump");
+
+    for (line, expected) in [
+        ("kvcli redis -X PAYLOAD restore b 0 PAYLOAD replace < a.dump && kvcli get b", "OK\nnew"),
+        ("printf input | kvcli redis -X rpush rpush list rpush rpush", "2\n"),
+        // After the command's name, the option is data, and causes no warning.
+        ("kvcli redis rpush list -X", "3\n"),
+        ("kvcli redis lrange list 0 -1", "input\nrpush\n-X\n"),
+    ] {
+        assert_eq!(user.ok(line), expected, "{line}");
+    }
+    assert!(user.run("kvcli redis -X DATA set a data", 2).contains("expected the argument `DATA`"));
+}

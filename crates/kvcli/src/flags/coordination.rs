@@ -107,6 +107,10 @@ pub(crate) struct Watch {
     #[arg(long, conflicts_with = "from")]
     pub(crate) initial: bool,
 
+    /// Print an event with the operation `initial-end` after the current keys; a watch with COMMAND prints no events
+    #[arg(long, requires = "initial")]
+    pub(crate) mark_end: bool,
+
     /// Print a warning and continue if changes were missed while reconnecting; a watch with COMMAND always continues
     #[arg(long)]
     pub(crate) allow_gaps: bool,
@@ -140,6 +144,14 @@ impl Watch {
         match (&self.prefix, &self.command[..]) {
             (None, [prefix]) => (Some(prefix), &[]),
             (prefix, command) => (prefix.as_ref(), command),
+        }
+    }
+
+    /// Returns the argument that [`Watch::prefix_and_command`] takes as the prefix.
+    pub(crate) fn prefix_mut(&mut self) -> Option<&mut OsString> {
+        match (&mut self.prefix, &mut self.command[..]) {
+            (None, [prefix]) => Some(prefix),
+            (prefix, _) => prefix.as_mut(),
         }
     }
 }

@@ -28,6 +28,13 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "MODE", help_heading = "Global options")]
     pub(crate) read: Option<Reads>,
 
+    /// Take each key or prefix as one whole argument in this format, so that any printed key can be passed on
+    ///
+    /// Commas do not separate keys, and the values of --after and --prefix may start with a dash. The format also
+    /// applies to -k, --keys-from and the lines of txn and shell, but not to KEY=VALUE.
+    #[arg(long, global = true, value_name = "FORMAT", value_enum, help_heading = "Global options")]
+    pub(crate) key_format: Option<KeyFormat>,
+
     /// The output format
     #[arg(
         short,
@@ -51,7 +58,7 @@ pub(crate) struct Global {
 
 impl Global {
     /// Uses the shell's startup options as the defaults for options that a line does not set. This applies to the
-    /// database, the read consistency, the output format and `--quiet`.
+    /// database, the read consistency, the formats of keys and output, and `--quiet`.
     pub(crate) fn or(self, shell: &Global) -> Global {
         let has_format = self.json || self.output != Format::Auto;
         Global {
@@ -60,6 +67,7 @@ impl Global {
             db: self.db.or(shell.db),
             tx: self.tx,
             read: self.read.or(shell.read),
+            key_format: self.key_format.or(shell.key_format),
             output: if has_format { self.output } else { shell.output },
             json: if has_format { self.json } else { shell.json },
             quiet: self.quiet || shell.quiet,
@@ -83,4 +91,14 @@ pub(crate) enum Format {
     Ndjson,
     /// NAME=VALUE lines for a .env file or a shell; only for get, export and set --dry-run
     Env,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum KeyFormat {
+    /// Unmodified bytes, as in `key` of JSON output and in `list -0`
+    Literal,
+    /// As in plain output; escapes: \t \n \r \\ \xHH
+    Escaped,
+    /// Base64, as in `key_b64` of JSON output
+    Base64,
 }

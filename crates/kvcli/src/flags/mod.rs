@@ -36,7 +36,7 @@ pub(crate) use backup::{Backup, BackupCommand, PruneBackups, RestoreBackup};
 pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use coordination::{Lock, Publish, Subscribe, Watch};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
-pub(crate) use global::{Format, Global};
+pub(crate) use global::{Format, Global, KeyFormat};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
@@ -91,7 +91,8 @@ impl Cli {
         Cli::parse_words(help::shell_parser(), &words)
     }
 
-    fn parse_words(mut parser: clap::Command, words: &[OsString]) -> Result<Cli, clap::Error> {
+    fn parse_words(parser: clap::Command, words: &[OsString]) -> Result<Cli, clap::Error> {
+        let mut parser = placement::allow_dashes_in_keys(parser, words);
         let matches = parser.try_get_matches_from_mut(words).map_err(|error| advice::advise(error, words))?;
         let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
 
@@ -247,6 +248,7 @@ Examples:
   kvcli list
   kvcli list user: --sort
   kvcli list user: --after user:42 -n 20     list the next 20 keys
+  kvcli list --key-format literal --after \"$key\"     continue after a key from JSON output
   kvcli list photos/ --delimiter /           list keys like the entries of a directory
   kvcli list -0 | grep -z draft | kvcli get --keys-from - -0"
     )]

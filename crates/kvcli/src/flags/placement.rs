@@ -8,6 +8,27 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
 
 use super::{Cli, Format, Redis};
 
+/// Options that the warnings about misplaced options omit. Scripts for earlier releases pass these words as data, and a warning
+/// can lead to a question.
+const UNREPORTED_OPTIONS: [&str; 3] = ["key-format", "mark-end", "stdin-as"];
+
+/// Lets keys and prefixes start with a dash if the line has `--key-format`. On other lines, such a word more likely follows an
+/// empty variable, as in `--prefix $EMPTY --yes`.
+pub(super) fn allow_dashes_in_keys(parser: Command, words: &[OsString]) -> Command {
+    let mut options = words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str()?.split('=').next());
+    if options.any(|name| name == "--key-format") { with_dashes_in_keys(parser) } else { parser }
+}
+
+fn with_dashes_in_keys(command: Command) -> Command {
+    // Other commands take a positional prefix after `--`, where `watch` expects a program.
+    let is_watch = command.get_name() == "watch";
+    let allow_dashes = |argument: Arg| {
+        let is_key = matches!(argument.get_id().as_str(), "after" | "prefix") && argument.get_action().takes_values();
+        if is_key && (is_watch || !argument.is_positional()) { argument.allow_hyphen_values(true) } else { argument }
+    };
+    command.mut_args(allow_dashes).mut_subcommands(with_dashes_in_keys)
+}
+
 /// Returns the names of the subcommand and its nested subcommands.
 pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
     successors(matches.subcommand(), |(_, matches)| matches.subcommand()).map(|(name, _)| name).collect()
@@ -25,6 +46,7 @@ pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<V
     }
 
     let program = Cli::command().no_binary_name(true).mut_args(|option| option.global(false));
+    let program = allow_dashes_in_keys(program, words);
     let options: Vec<Arg> = program.get_arguments().cloned().collect();
     let matches = with_own_copies(program, &options).try_get_matches_from(words)?;
     let values = |id: &str| -> Vec<String> {
@@ -91,7 +113,8 @@ pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsStr
             continue;
         }
 
-        let value = words.next().filter(|value| value.as_encoded_bytes().starts_with(b"--") && find(value).is_some());
+        let value = words.next().filter(|value| value.as_encoded_bytes().starts_with(b"--"));
+        let value = value.filter(|value| find(value).is_some_and(is_reported));
         if let (Some(value), Some(name)) = (value, option.get_long()) {
             let value = value.to_string_lossy().escape_debug().to_string();
             warnings.push(format!(
@@ -104,8 +127,12 @@ pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsStr
 
 /// Returns whether `word` names an option of the command or of any of its subcommands.
 fn has_option(command: &Command, word: &str) -> bool {
-    command.get_arguments().any(|option| is_named(option, word))
+    command.get_arguments().any(|option| is_named(option, word) && is_reported(option))
         || command.get_subcommands().any(|subcommand| has_option(subcommand, word))
+}
+
+fn is_reported(option: &Arg) -> bool {
+    option.get_long().is_none_or(|name| !UNREPORTED_OPTIONS.contains(&name))
 }
 
 /// Returns whether `word` is the option, optionally with `=VALUE`.

@@ -21,6 +21,7 @@ use clap::Args;
   kvcli redis zcount scores -inf 10
   kvcli redis eval 'return redis.call("strlen", KEYS[1])' 1 greeting
   kvcli redis -x hset user:1 photo < ada.png
+  kvcli redis -X PAYLOAD restore user:1 0 PAYLOAD replace < user.dump
   kvcli redis -- rpush arguments --help
   kvcli redis --db 1 --json hgetall user:1"#
 )]
@@ -32,4 +33,8 @@ pub(crate) struct Redis {
     /// Read one more argument, the last, from standard input
     #[arg(short = 'x', long)]
     pub(crate) stdin: bool,
+
+    /// Replace the first argument that equals TAG with standard input
+    #[arg(short = 'X', long, value_name = "TAG", conflicts_with = "stdin")]
+    pub(crate) stdin_as: Option<OsString>,
 }

@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvd_client::{Key, ListOptions};
 use kvd_types::text::lines;
 
-use super::{Files, base64, commas, key, name};
+use super::{Files, base64, commas, key, key_format, name};
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::{Exit, Failure};
-use crate::flags::{Keys, List};
+use crate::flags::{KeyFormat, Keys, List};
 use crate::syntax;
 use crate::words::{ArgKind, Word};
 
@@ -22,10 +22,10 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
 
     if let Some(path) = &arguments.keys_from {
         let path = path.as_os_str().as_bytes();
-        keys.extend(if arguments.null {
-            ended_by_nul(&files.read(path)?)?
-        } else {
-            of_lines(path, files.text(path)?.as_bytes())?
+        keys.extend(match files.key_format {
+            Some(format @ (KeyFormat::Escaped | KeyFormat::Base64)) => encoded(path, format, arguments.null, files)?,
+            _ if arguments.null => ended_by_nul(&files.read(path)?)?,
+            _ => of_lines(path, files.text(path)?.as_bytes())?,
         });
     } else if keys.is_empty() {
         return Err(Failure::usage("no key given").hint("pass a key as an argument; for the empty key, use -k ''"));
@@ -94,10 +94,11 @@ pub(crate) struct ListRange {
     pub(crate) after: Option<Key<'static>>,
     /// The maximum number of keys and groups on all pages together.
     pub(crate) limit: Option<u64>,
+    pub(crate) has_key_format: bool,
 }
 
 /// Parses the arguments of `list`.
-pub(crate) fn list(arguments: &List) -> Result<ListRange, Failure> {
+pub(crate) fn list(arguments: &List, key_format: Option<KeyFormat>) -> Result<ListRange, Failure> {
     let after = arguments.after.as_deref().map(listed_key).transpose()?;
     let options = ListOptions {
         prefix: prefix(arguments.prefix.as_deref())?,
@@ -106,7 +107,7 @@ pub(crate) fn list(arguments: &List) -> Result<ListRange, Failure> {
         delimiter: delimiter(arguments.delimiter.as_deref())?,
         ..ListOptions::default()
     };
-    Ok(ListRange { options, after, limit: arguments.limit })
+    Ok(ListRange { options, after, limit: arguments.limit, has_key_format: key_format.is_some() })
 }
 
 /// Parses the value of `--after`, which is a key as `list` prints it or as other commands take it.
@@ -129,6 +130,21 @@ fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {
             ArgKind::KeyB64 => keys.push(key(base64(&word.text)?)?),
             _ => keys.push(key(word.text.clone())?),
         }
+    }
+    Ok(keys)
+}
+
+/// Reads a file of keys that are written in `format`. An empty line is the empty key, as in the output of `list`.
+fn encoded(path: &[u8], format: KeyFormat, null: bool, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
+    let text = if null { files.read(path)? } else { files.text(path)?.into_bytes() };
+    let terminator = if null { b'\0' } else { b'\n' };
+
+    let mut keys = Vec::new();
+    for (index, entry) in text.split_inclusive(|byte| *byte == terminator).enumerate() {
+        let entry = entry.strip_suffix(&[terminator]).unwrap_or(entry);
+        let entry = entry.strip_suffix(b"\r").unwrap_or(entry);
+        let decoded = key_format::decode(format, entry).and_then(key);
+        keys.push(decoded.map_err(|failure| failure.at(&format!("{}:{}", name(path), index + 1)))?);
     }
     Ok(keys)
 }

@@ -9,6 +9,7 @@ mod import;
 mod item;
 mod java_properties;
 mod json;
+mod key_format;
 mod keys;
 mod members;
 mod modify;
@@ -39,6 +40,7 @@ use kvd_types::text;
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{FileOptions, Record, Records, format_by_name};
+pub(crate) use key_format::apply_key_format;
 pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment, prefix_expiry};
@@ -52,12 +54,15 @@ pub(crate) use script::{Script, script};
 pub(crate) use words::LineSplitter;
 
 use crate::exit::{Exit, Failure};
+use crate::flags::KeyFormat;
 use crate::syntax::SyntaxError;
 
 /// Reads the files named on a command line, and ensures that standard input is read at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     stdin: Stdin,
+    /// The format of the keys in a file of keys or in a script.
+    pub(crate) key_format: Option<KeyFormat>,
     /// Notes for standard error about how the files were interpreted.
     pub(crate) notes: Vec<String>,
     /// Warnings that are printed even with `--quiet`, and never lead to a question.

@@ -2,7 +2,7 @@
 
 use std::os::unix::ffi::OsStrExt as _;
 
-use super::Files;
+use super::{Files, name};
 use crate::exit::Failure;
 use crate::flags::{Publish, Redis};
 
@@ -11,6 +11,14 @@ pub(crate) fn redis_command(arguments: &Redis, files: &mut Files) -> Result<Vec<
     let mut command: Vec<_> = arguments.words.iter().map(|word| word.as_bytes().to_vec()).collect();
     if arguments.stdin {
         command.push(files.read(b"-")?);
+    }
+
+    if let Some(tag) = arguments.stdin_as.as_ref().map(|tag| tag.as_bytes()) {
+        let Some(placeholder) = command[1..].iter_mut().find(|argument| *argument == tag) else {
+            return Err(Failure::usage(format!("expected the argument `{}` that -X names, found none", name(tag)))
+                .hint("put the tag in the place of the input, as in `kvcli redis -X DATA set KEY DATA nx`"));
+        };
+        *placeholder = files.read(b"-")?;
     }
     Ok(command)
 }

@@ -2,7 +2,7 @@
 //! line, so both share one grammar. Errors include the line number.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 
 use clap::error::ErrorKind;
@@ -11,8 +11,8 @@ use kvd_client::{Command, Condition, Revision, Txn};
 use kvd_types::{Check, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
 use super::{
-    Files, LineSplitter, MemberIncrement, append, expiry, increment, key, keys, member_increment, name, new_members,
-    one_key, pairs_of, removed_members,
+    Files, LineSplitter, MemberIncrement, append, expiry, increment, key, key_format, keys, member_increment, name,
+    new_members, one_key, pairs_of, removed_members,
 };
 use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::{Exit, Failure};
@@ -37,6 +37,31 @@ enum Line {
     Remove(flags::Remove),
 }
 
+impl Line {
+    /// Decodes the line's keys, if the script is run with `--key-format`.
+    fn apply_key_format(&mut self, files: &mut Files) -> Result<(), Failure> {
+        let Some(format) = files.key_format else { return Ok(()) };
+        let words = match self {
+            Line::Check(check) => return check.decode_key(format),
+            Line::Else => return Ok(()),
+            Line::Get(keys) | Line::Delete(keys) => &mut keys.words.0,
+            Line::Set(pairs) => &mut pairs.words.0,
+            Line::Incr(incr) => &mut incr.words.0,
+            Line::Append(append) => &mut append.words.0,
+            Line::Expire(expire) => &mut expire.words.0,
+            Line::Persist(key) => &mut key.words.0,
+            Line::Add(add) => &mut add.words.0,
+            Line::Remove(remove) => &mut remove.words.0,
+        };
+
+        key_format::decode_words(format, words)?;
+        if key_format::has_pairs(words) {
+            files.notes.push(format!("note: {}", key_format::PAIRS_WARNING));
+        }
+        Ok(())
+    }
+}
+
 /// The arguments of a check, such as `check KEY absent` or `check -k KEY revision 41`.
 #[derive(Debug, Args)]
 struct CheckWords {
@@ -45,6 +70,19 @@ struct CheckWords {
     key: Option<OsString>,
     #[arg(num_args = 0..=3, allow_negative_numbers = true)]
     words: Vec<OsString>,
+}
+
+impl CheckWords {
+    /// Replaces the key with the equivalent `-k KEY`.
+    fn decode_key(&mut self, format: flags::KeyFormat) -> Result<(), Failure> {
+        if self.key.is_none() && !self.words.is_empty() {
+            self.key = Some(self.words.remove(0));
+        }
+        if let Some(key) = &mut self.key {
+            *key = OsString::from_vec(key_format::decode(format, key.as_bytes())?);
+        }
+        Ok(())
+    }
 }
 
 /// A parsed script: the transaction and the source line of each of its parts.
@@ -141,7 +179,10 @@ impl Script {
         let Some(first) = words.first() else { return Ok(self) };
         let first = name(first.as_bytes());
 
-        match Line::try_parse_from(words).map_err(|error| refused(&first, &error))? {
+        let mut line = Line::try_parse_from(words).map_err(|error| refused(&first, &error))?;
+        line.apply_key_format(files)?;
+
+        match line {
             Line::Check(_) if self.has_operations() || self.has_else => {
                 return Err(bad("checks must come before all operations").hint(
                     "all checks are evaluated before any \

@@ -3,13 +3,13 @@
 
 use std::io::{self, Write as _};
 
-use kvd_client::{ContentType, InitialKey, InitialValue, Member, MemberEdit, ValueType};
+use kvd_client::{ContentType, InitialKey, InitialValue, Member, MemberEdit, Revision, ValueType};
 use kvd_types::Database;
 use serde_json::{Map, Value, json};
 
 use super::changes::{Detail, Row};
 use super::json::json_field;
-use super::{Output, View, document};
+use super::{Output, View, document, serialized};
 
 pub(crate) fn initial_key(output: &mut Output, database: Database, initial: &InitialKey) -> io::Result<()> {
     let edits;
@@ -37,6 +37,20 @@ pub(crate) fn initial_key(output: &mut Output, database: Database, initial: &Ini
         View::Piped | View::Tsv | View::Env => row.write_tsv(out),
         View::Raw => out.write_all(&[initial.key.as_bytes(), b"\n"].concat()),
     }
+}
+
+/// Prints the event that separates the current keys from the changes after `revision`, and flushes the output.
+pub(crate) fn initial_end(output: &mut Output, revision: Revision) -> io::Result<()> {
+    let row = Row { revision, op: "initial-end", key: None, detail: Detail::None };
+
+    let out = &mut output.out;
+    match output.view {
+        View::Json => serialized(out, &json!({ "revision": revision.0, "events": [{ "op": row.op }] }))?,
+        View::Ndjson => serialized(out, &json!({ "revision": revision.0, "op": row.op }))?,
+        View::Human | View::Table => row.write_columns(out, output.width)?,
+        View::Piped | View::Tsv | View::Env | View::Raw => row.write_tsv(out)?,
+    }
+    out.flush()
 }
 
 fn edits_that_build(value_type: ValueType, members: &[Member]) -> Vec<MemberEdit> {

@@ -33,7 +33,7 @@ use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
 pub(crate) use clients::{client_table, client_tsv};
 pub(crate) use doubt::Consequence;
-pub(crate) use initial::initial_key;
+pub(crate) use initial::{initial_end, initial_key};
 pub(crate) use json::{document, item_without_value, items_without_values, json_field, key_with, serialized};
 pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,

@@ -118,6 +118,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         );
     }
 
+    files.key_format = cli.global.key_format;
     let revisions = output.view.is_json().then(|| output.revisions.clone());
     let connect: Connect<'_> = &|| connect().map(|connection| connection.logging_revisions(revisions.as_ref()));
 
@@ -227,7 +228,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             modify::persist(&connect()?, output, &key, &arguments.many)?
         }
         Command::List(arguments) => {
-            let range = input::list(arguments)?;
+            let range = input::list(arguments, cli.global.key_format)?;
             read::list(&connect()?, output, range, arguments.null)?
         }
         Command::Head(arguments) => {
@@ -263,6 +264,9 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             if command.is_empty() {
                 watch::watch(&connect()?, output, prefix, arguments)?
             } else {
+                if arguments.mark_end {
+                    output.warn("--mark-end is ignored, because the first run of the command has all current keys")?;
+                }
                 watch_command::watch(&connect()?, output, prefix, command, arguments)?
             }
         }

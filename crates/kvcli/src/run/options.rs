@@ -7,9 +7,9 @@ use kvd_rest::database::Selection;
 
 use super::{Connect, redis};
 use crate::exit::Failure;
-use crate::flags::{Cli, Command, ExportFormat, Format, Global, Usage, Use};
+use crate::flags::{Cli, Command, ExportFormat, Format, Global, KeyFormat, Usage, Use};
 use crate::render::{Consequence, Output};
-use crate::{address, urls};
+use crate::{address, input, urls};
 
 /// The origin of the settings that a command has no flags for.
 #[derive(Clone, Copy)]
@@ -18,6 +18,14 @@ pub(crate) enum Inherited {
     Environment,
     /// `kvcli shell`, which has already chosen the server.
     Shell { selection: Option<Selection>, has_tx: bool },
+}
+
+/// Applies `--key-format` to the command's arguments. `inherited` is the format of the enclosing shell.
+pub(crate) fn decode_keys(cli: &mut Cli, inherited: Option<KeyFormat>, output: &mut Output) -> Result<(), Failure> {
+    if let Some(warning) = input::apply_key_format(cli, inherited)? {
+        output.warn(warning)?;
+    }
+    Ok(())
 }
 
 /// Warns of each option that has no effect. `cli` must have only the flags of the command's own line.
@@ -48,7 +56,7 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = String> {
-    let Global { url, profile, db, tx, read, output, json, quiet: _ } = &cli.global;
+    let Global { url, profile, db, tx, read, key_format: _, output, json, quiet: _ } = &cli.global;
 
     // A command that selects no database covers all databases, so `--db all` is accurate.
     let has_database = matches!(db, Some(Selection::One(_)));

@@ -189,6 +189,7 @@ pub(super) fn list(
         None => selection::no_match(&range.options.prefix),
     };
     let glob_hint = glob_hint(&range.options.prefix);
+    let has_key_format = range.has_key_format;
     let pages = pages(client, range);
     if output.view == View::Json {
         return list_as_one_document(pages, output, glob_hint);
@@ -219,10 +220,10 @@ pub(super) fn list(
 
     let is_empty = last.is_none();
     if let Some(last) = last.filter(|_| has_more && output.view.is_human_readable()) {
-        output.note(format_args!(
-            "more keys follow; continue with --after {}",
-            selection::prefix_argument(last.name())
-        ))?;
+        // The usual escapes would name another key under --key-format.
+        let after =
+            if has_key_format { "and the last key".to_owned() } else { selection::prefix_argument(last.name()) };
+        output.note(format_args!("more keys follow; continue with --after {after}"))?;
     }
     if is_empty && output.view.is_human_readable() {
         output.note(no_match)?;
@@ -235,7 +236,7 @@ pub(super) fn list(
 
 /// Returns the pages of a range. The last page has a cursor if the range's limit has left out keys.
 fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<Listing, kvd_client::Error>> {
-    let ListRange { mut options, mut after, limit } = range;
+    let ListRange { mut options, mut after, limit, .. } = range;
     let mut remaining = limit.unwrap_or(u64::MAX);
     let mut next = Some(None::<String>);
 

@@ -37,6 +37,7 @@ pub(super) fn watch(
     for event in open(&client, prefix, arguments)? {
         match event.map_err(explain)? {
             TypedWatched::Initial(initial) => render::initial_key(output, database, &initial)?,
+            TypedWatched::InitialEnd(revision) if arguments.mark_end => render::initial_end(output, revision)?,
             TypedWatched::InitialEnd(_) => output.out.flush()?,
             TypedWatched::Commit(commit) => print(output, database, &commit)?,
             TypedWatched::Lagged(lagged) => output.warn(describe_gap(lagged))?,

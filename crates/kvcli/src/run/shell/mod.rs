@@ -100,7 +100,7 @@ impl Shell<'_> {
 
     /// Executes a command and prints any error. Returns its exit code, or `None` if the command exits the shell.
     fn command_of(&mut self, words: Result<Vec<OsString>, Failure>, output: &mut Output) -> Option<Exit> {
-        let cli = match words.and_then(parse) {
+        let mut cli = match words.and_then(parse) {
             Ok(Line::Nothing) => return Some(Exit::Ok),
             Ok(Line::Exit) => return None,
             Ok(Line::Command(cli)) => *cli,
@@ -113,7 +113,8 @@ impl Shell<'_> {
         let global = cli.global.clone().or(self.global);
         let mut output = Output::new(&global);
         let inherited = Inherited::Shell { selection: self.selection, has_tx: self.tx.is_some() };
-        let checked = options::check(&cli, inherited, &mut output, &|| self.connection(&global));
+        let decoded = options::decode_keys(&mut cli, self.global.key_format, &mut output);
+        let checked = decoded.and_then(|()| options::check(&cli, inherited, &mut output, &|| self.connection(&global)));
         let outcome = checked.and_then(|()| self.command(&Cli { global, ..cli }, &mut output));
 
         let has_ended = self.tx.as_ref().is_some_and(Tx::has_ended);
