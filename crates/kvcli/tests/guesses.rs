@@ -92,7 +92,7 @@ fn a_terminal_is_asked_before_doubtful_input_changes_data() {
     for arguments in
         [&format!("set '{MONGODB}'"), "delete geo:51.5,7", "txn script", "import list.json", "backup create -"]
     {
-        let mut terminal = user.on_terminal(&format!("kvcli {arguments}"));
+        let mut terminal = user.typed(&format!("kvcli {arguments}"));
         terminal.wait_for("continue?");
         terminal.type_in("n\n");
         assert_eq!(terminal.finish().0.code(), Some(2), "{arguments}");

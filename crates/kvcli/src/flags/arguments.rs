@@ -76,10 +76,6 @@ pub(crate) struct Delete {
     /// Print the keys that would be deleted, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-
-    /// Skip the confirmation prompt for --prefix and --all
-    #[arg(long)]
-    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

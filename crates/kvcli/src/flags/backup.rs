@@ -91,9 +91,6 @@ pub(crate) struct RestoreBackup {
     /// Delete all keys in all databases first, or with --prefix only the selected keys
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Do not ask before deleting keys or revoking tokens
-    #[arg(short, long)]
-    pub(crate) yes: bool,
     /// Restore even if the backup appears to need more than the store's memory.max
     #[arg(long)]
     pub(crate) no_memory_check: bool,

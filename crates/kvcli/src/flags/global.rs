@@ -54,11 +54,15 @@ pub(crate) struct Global {
     /// Print only errors on standard error
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
+
+    /// Do not ask for confirmation, even before deleting keys or revoking tokens
+    #[arg(short, long, global = true, help_heading = "Global options")]
+    pub(crate) yes: bool,
 }
 
 impl Global {
     /// Uses the shell's startup options as the defaults for options that a line does not set. This applies to the
-    /// database, the read consistency, the formats of keys and output, and `--quiet`.
+    /// database, the read consistency, the formats of keys and output, `--quiet` and `--yes`.
     pub(crate) fn or(self, shell: &Global) -> Global {
         let has_format = self.json || self.output != Format::Auto;
         Global {
@@ -71,6 +75,7 @@ impl Global {
             output: if has_format { self.output } else { shell.output },
             json: if has_format { self.json } else { shell.json },
             quiet: self.quiet || shell.quiet,
+            yes: self.yes || shell.yes,
         }
     }
 }

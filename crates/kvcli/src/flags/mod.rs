@@ -38,6 +38,7 @@ pub(crate) use coordination::{Lock, Publish, Subscribe, Watch};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global, KeyFormat};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
+pub(crate) use placement::Doubt;
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
 pub(crate) use usage::{Usage, Use};
@@ -56,7 +57,7 @@ pub(crate) struct Cli {
     pub(crate) name: String,
     /// The warnings about options that lose their effect because of their place.
     #[arg(skip)]
-    pub(crate) doubts: Vec<String>,
+    pub(crate) doubts: Vec<Doubt>,
     /// Whether `--url` precedes `--profile`. clap accepts both if the subcommand is between them.
     #[arg(skip)]
     pub(crate) is_url_first: bool,

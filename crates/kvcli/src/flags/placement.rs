@@ -8,6 +8,27 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
 
 use super::{Cli, Format, Redis};
 
+/// The global options that select the data that a command changes.
+const SELECTING: [&str; 4] = ["url", "profile", "db", "tx"];
+
+/// A warning about an option that does not have its usual effect.
+#[derive(Clone, Debug)]
+pub(crate) struct Doubt {
+    pub(crate) warning: String,
+    /// Whether the command may write something else than the user has intended. Only such a doubt leads to a question.
+    pub(crate) affects_writes: bool,
+}
+
+impl Doubt {
+    pub(crate) fn harmless(warning: impl Into<String>) -> Doubt {
+        Doubt { warning: warning.into(), affects_writes: false }
+    }
+
+    pub(crate) fn about_writes(warning: impl Into<String>) -> Doubt {
+        Doubt { warning: warning.into(), affects_writes: true }
+    }
+}
+
 /// Options that the warnings about misplaced options omit. Scripts for earlier releases pass these words as data, and a warning
 /// can lead to a question.
 const UNREPORTED_OPTIONS: [&str; 3] = ["key-format", "mark-end", "stdin-as"];
@@ -36,7 +57,7 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 
 /// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
 /// Returns a warning for each overridden option. `words` excludes the program's name.
-pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<String>, clap::Error> {
+pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<Doubt>, clap::Error> {
     // Parsing again takes a fifth of a short command's time, so it is skipped unless both sides can have an option.
     let is_option = |word: &&OsString| word.as_encoded_bytes().starts_with(b"-");
     let has_one_side = !words.iter().take(names.len()).any(|word| is_option(&word));
@@ -57,11 +78,14 @@ pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<V
 
     let has_two_values = |option: &&Arg| values(option.get_id().as_str()).windows(2).any(|pair| pair[0] != pair[1]);
     let repeated = options.iter().filter(has_two_values).filter_map(Arg::get_long);
-    let mut warnings: Vec<String> = repeated
-        .map(|name| format!("--{name} has different values, and only the last applies; omit the others"))
+    let mut warnings: Vec<Doubt> = repeated
+        .map(|name| Doubt {
+            warning: format!("--{name} has different values, and only the last applies; omit the others"),
+            affects_writes: SELECTING.contains(&name),
+        })
         .collect();
     if !values("json").is_empty() && values("output").iter().any(|format| format != "json") {
-        warnings.push("--output is ignored, because --json takes precedence; omit one of them".to_owned());
+        warnings.push(Doubt::harmless("--output is ignored, because --json takes precedence; omit one of them"));
     }
     Ok(warnings)
 }
@@ -78,7 +102,7 @@ fn with_own_copies(command: Command, options: &[Arg]) -> Command {
 }
 
 /// Returns a warning for each of kvcli's options that becomes an argument of the Redis command. `words` is the whole line.
-pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec<String> {
+pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec<Doubt> {
     let is_literal = words[..words.len() - redis.words.len()].last().is_some_and(|word| word == "--");
     let arguments = redis.words.iter().filter_map(|word| word.to_str());
     let candidates: Vec<&str> =
@@ -96,12 +120,12 @@ pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec
              `kvcli redis -- COMMAND` to send it without this warning"
         )
     };
-    options.map(warning).collect()
+    options.map(warning).map(Doubt::about_writes).collect()
 }
 
 /// Returns a warning for each option that the preceding option takes as its value, as in `--value $EMPTY --dry-run`.
 /// `parser` must have parsed `words`.
-pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsString]) -> Vec<String> {
+pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsString]) -> Vec<Doubt> {
     let command = names.iter().fold(parser, |command, name| command.find_subcommand(name).unwrap_or(command));
     let find = |word: &OsString| command.get_arguments().find(|option| is_named(option, &word.to_string_lossy()));
 
@@ -117,9 +141,11 @@ pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsStr
         let value = value.filter(|value| find(value).is_some_and(is_reported));
         if let (Some(value), Some(name)) = (value, option.get_long()) {
             let value = value.to_string_lossy().escape_debug().to_string();
-            warnings.push(format!(
+            let warning = format!(
                 "`{value}` is the value of --{name}, and not an option; if you mean that, write --{name}={value}"
-            ));
+            );
+            // A user who has meant `--yes` as an option wants no question either.
+            warnings.push(Doubt { warning, affects_writes: value != "--yes" });
         }
     }
     warnings

@@ -52,17 +52,13 @@ pub(crate) struct Persist {
 
 #[derive(Debug, Args)]
 pub(crate) struct ManyKeys {
-    /// Change all keys that start with PREFIX; accepts backslash escapes
+    /// Change all keys that start with PREFIX; accepts backslash escapes. An empty PREFIX needs --yes
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
     /// Print the keys that are selected, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-
-    /// Allow an empty PREFIX, which selects every key
-    #[arg(long, requires = "prefix")]
-    pub(crate) yes: bool,
 }
 
 /// Compare the keys of two prefixes, or of a prefix and a file

@@ -17,7 +17,7 @@ pub(crate) enum Use {
     FlagOnly,
 }
 
-/// A command's use of the global options. Every command applies `--quiet`.
+/// A command's use of the global options. Every command applies `--quiet` and `--yes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     pub(crate) url: Use,
@@ -27,8 +27,8 @@ pub(crate) struct Usage {
     pub(crate) read: Use,
     /// The use of `--output` and `--json`.
     pub(crate) format: Use,
-    /// Whether the command can change data, and the user has not confirmed that with `--yes`.
-    pub(crate) needs_confirmation: bool,
+    /// Whether the command can change data.
+    pub(crate) changes_data: bool,
 }
 
 impl Command {
@@ -40,7 +40,7 @@ impl Command {
         let refused_if = |is_refused| if is_refused { Refused } else { Used };
 
         // The columns are --url and --profile, --db, --tx, --read, and the output format.
-        let ([server, db, tx, read, format], needs_confirmation) = match self {
+        let ([server, db, tx, read, format], changes_data) = match self {
             Command::Get(get) => ([Used, Used, refused_if(get.rev.is_some()), Used, Used], false),
             Command::Members(members) => ([Used, Used, refused_if(members.rev.is_some()), Used, Used], false),
             Command::Exists(_) | Command::Head(_) | Command::Ttl(_) | Command::Shell => ([Used; 5], false),
@@ -50,14 +50,11 @@ impl Command {
             Command::Set(set) => ([Used, Used, Used, Unused, Used], !set.dry_run),
             Command::Delete(delete) => {
                 let tx = refused_if(delete.all || delete.prefix.is_some());
-                ([Used, Used, tx, used_if(delete.dry_run), Used], !delete.dry_run && !delete.yes)
+                ([Used, Used, tx, used_if(delete.dry_run), Used], !delete.dry_run)
             }
             Command::Expire(super::Expire { many, .. }) | Command::Persist(super::Persist { many, .. }) => {
                 let has_prefix = many.prefix.is_some();
-                (
-                    [Used, Used, refused_if(has_prefix), used_if(has_prefix || many.dry_run), Used],
-                    !many.dry_run && !many.yes,
-                )
+                ([Used, Used, refused_if(has_prefix), used_if(has_prefix || many.dry_run), Used], !many.dry_run)
             }
             Command::Copy(copy) if copy.prefix => ([Used, Used, Refused, Used, Used], !copy.dry_run),
             Command::Copy(_) | Command::Rename(_) | Command::Incr(_) | Command::Append(_) => {
@@ -97,7 +94,7 @@ impl Command {
                 BackupCommand::Prune(prune) => ([Unused, Refused, Unused, Unused, Used], !prune.dry_run),
                 BackupCommand::Restore(restore) => {
                     let db = if restore.prefix.is_some() { Used } else { FlagOnly };
-                    ([Used, db, Refused, Unused, Used], !restore.yes)
+                    ([Used, db, Refused, Unused, Used], true)
                 }
             },
             Command::Mirror(mirror) => match &mirror.command {
@@ -136,6 +133,6 @@ impl Command {
 
         // `login` has its own argument for the URL, and saves it in the profile.
         let profile = if matches!(self, Command::Login(_)) { Used } else { server };
-        Usage { url: server, profile, db, tx, read, format, needs_confirmation }
+        Usage { url: server, profile, db, tx, read, format, changes_data }
     }
 }

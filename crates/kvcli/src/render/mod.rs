@@ -107,6 +107,8 @@ pub(crate) struct Output {
     pub(crate) out: BufWriter<StdoutLock<'static>>,
     /// The per-partition revisions of the responses so far, which the next JSON document reports.
     pub(crate) revisions: RevisionLog,
+    /// Whether the user has answered all questions in advance with `--yes`.
+    pub(crate) is_confirmed: bool,
     quiet: bool,
     has_noted_escapes: bool,
 }
@@ -121,6 +123,7 @@ impl Output {
             width: terminal_size::terminal_size_of(&stdout).map(|(width, _)| width.0),
             out: BufWriter::new(stdout.lock()),
             revisions: RevisionLog::default(),
+            is_confirmed: global.yes,
             quiet: global.quiet,
             has_noted_escapes: false,
         }

@@ -205,7 +205,9 @@ pub(super) fn import(
         let warning = format!(
             "--database is ignored, because {name} is not a Redis snapshot; use --db N to choose the destination database"
         );
-        output.doubt([warning], Consequence::ChangesData)?;
+        let destination = connection.selected_database().unwrap_or_default();
+        let is_destination = arguments.database == Some(destination.number().into());
+        output.doubt([warning], Consequence::harmless_if(is_destination))?;
     }
 
     if output.shows_progress() {

@@ -1,13 +1,12 @@
 //! Reports the global options and the inherited settings that a command would ignore, before the command runs.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _};
 
 use kvd_rest::database::Selection;
 
 use super::{Connect, redis};
 use crate::exit::Failure;
-use crate::flags::{Cli, Command, ExportFormat, Format, Global, KeyFormat, Usage, Use};
+use crate::flags::{Cli, Command, Doubt, ExportFormat, Format, Global, KeyFormat, Usage, Use};
 use crate::render::{Consequence, Output};
 use crate::{address, input, urls};
 
@@ -31,32 +30,30 @@ pub(crate) fn decode_keys(cli: &mut Cli, inherited: Option<KeyFormat>, output: &
 /// Warns of each option that has no effect. `cli` must have only the flags of the command's own line.
 pub(crate) fn check(cli: &Cli, inherited: Inherited, output: &mut Output, connect: Connect<'_>) -> Result<(), Failure> {
     let usage = cli.command.usage(cli.global.output);
-    let mut warnings = cli.doubts.clone();
-    warnings.extend(ignored_flags(cli, &usage));
-    warnings.extend(ignored_export_format(cli));
-    warnings.extend(ignored_read(cli, &usage, inherited));
-    warnings.extend(overridden_profile(cli, &usage)?);
-    warnings.extend(ignored_profile(&cli.global, &usage, inherited));
-    warnings.extend(ignored_database(cli, &usage, inherited));
-    warnings.extend(ignored_transaction(cli, &usage, inherited));
-    if warnings.is_empty() {
-        return Ok(());
-    }
+    let mut doubts = cli.doubts.clone();
+    doubts.extend(ignored_flags(cli, &usage));
+    doubts.extend(ignored_export_format(cli).map(Doubt::harmless));
+    doubts.extend(ignored_read(cli, &usage, inherited).map(Doubt::harmless));
+    doubts.extend(overridden_profile(cli, &usage)?);
+    doubts.extend(ignored_profile(&cli.global, &usage, inherited).map(Doubt::about_writes));
+    doubts.extend(ignored_database(cli, &usage, inherited).map(Doubt::about_writes));
+    doubts.extend(ignored_transaction(cli, &usage, inherited).map(Doubt::about_writes));
 
     let changes_data = match &cli.command {
-        // Only a terminal gets a question, so a script needs no further request.
-        Command::Redis(arguments) if io::stdin().is_terminal() => !redis::only_reads(&connect()?, &arguments.words),
-        _ => usage.needs_confirmation,
+        _ if !doubts.iter().any(|doubt| doubt.affects_writes) => false,
+        // A script gets no question, so it needs no further request.
+        Command::Redis(arguments) if output.asks_about_doubts() => !redis::only_reads(&connect()?, &arguments.words),
+        _ => usage.changes_data,
     };
-    output.doubt(warnings, if changes_data { Consequence::ChangesData } else { Consequence::Harmless })
+    output.doubt(doubts.iter().map(|doubt| &doubt.warning), Consequence::harmless_if(!changes_data))
 }
 
 fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
-fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = String> {
-    let Global { url, profile, db, tx, read, key_format: _, output, json, quiet: _ } = &cli.global;
+fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = Doubt> {
+    let Global { url, profile, db, tx, read, key_format: _, output, json, quiet: _, yes: _ } = &cli.global;
 
     // A command that selects no database covers all databases, so `--db all` is accurate.
     let has_database = matches!(db, Some(Selection::One(_)));
@@ -74,7 +71,10 @@ fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = String> {
     ];
     let ignored =
         flags.into_iter().filter(|(_, is_given, usage, _)| *is_given && matches!(usage, Use::Unused | Use::Escaped));
-    ignored.map(|(flag, _, _, reason)| format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name))
+    ignored.map(|(flag, _, usage, reason)| Doubt {
+        warning: format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name),
+        affects_writes: usage == Use::Escaped,
+    })
 }
 
 fn ignored_export_format(cli: &Cli) -> Option<String> {
@@ -93,29 +93,38 @@ fn ignored_read(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String
 
 /// Reports that `--url` hides `--profile`. A later option is meant to override an earlier one, as after a shell alias, so this
 /// function fails if a later `--profile` selects other data than the URL.
-fn overridden_profile(cli: &Cli, usage: &Usage) -> Result<Option<String>, Failure> {
+fn overridden_profile(cli: &Cli, usage: &Usage) -> Result<Option<Doubt>, Failure> {
     let global = &cli.global;
     if global.url.is_none() || global.profile.is_none() || usage.url != Use::Used {
         return Ok(None);
     }
 
-    if cli.is_url_first {
-        let used = address::find(global, variable)?;
-        let wanted = address::find(&Global { url: None, ..global.clone() }, variable)?;
-        let database_of = |server: &address::ResolvedServer| {
-            let selection = address::database(global, server.profile.as_ref(), variable);
-            selection.map(|selection| selection.and_then(Selection::one).unwrap_or_default())
-        };
-
-        let is_other_database = usage.db == Use::Used && database_of(&used)? != database_of(&wanted)?;
-        if is_other_database || !urls::are_among(&used.url, &wanted.url) {
+    let affects_writes = match profile_selects_other_data(global, usage) {
+        Ok(true) if cli.is_url_first => {
             return Err(Failure::usage(
                 "--url cannot be used with a --profile that selects another server or database",
             )
             .hint("omit one of them"));
         }
-    }
-    Ok(Some("--profile is ignored, because --url takes precedence; omit one of them".to_owned()))
+        Err(failure) if cli.is_url_first => return Err(failure),
+        // An overridden profile need not be valid.
+        outcome => outcome.unwrap_or(true),
+    };
+    let warning = "--profile is ignored, because --url takes precedence; omit one of them".to_owned();
+    Ok(Some(Doubt { warning, affects_writes }))
+}
+
+/// Returns whether `--profile` selects another server or database than `--url` does.
+fn profile_selects_other_data(global: &Global, usage: &Usage) -> Result<bool, Failure> {
+    let used = address::find(global, variable)?;
+    let wanted = address::find(&Global { url: None, ..global.clone() }, variable)?;
+    let database_of = |server: &address::ResolvedServer| {
+        let selection = address::database(global, server.profile.as_ref(), variable);
+        selection.map(|selection| selection.and_then(Selection::one).unwrap_or_default())
+    };
+
+    let is_other_database = usage.db == Use::Used && database_of(&used)? != database_of(&wanted)?;
+    Ok(is_other_database || !urls::are_among(&used.url, &wanted.url))
 }
 
 /// Reports that `KVD_URL` hides `KVD_PROFILE`, unless the profile applies anyway because it has that URL.

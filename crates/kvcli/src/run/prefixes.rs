@@ -28,7 +28,7 @@ pub(super) fn set_expiry(
     if arguments.dry_run {
         return selection::dry_run_prefix(client, output, prefix, None);
     }
-    if prefix.is_empty() && !arguments.yes {
+    if prefix.is_empty() && !output.is_confirmed {
         return Err(Failure::usage("the prefix is empty, so this would change every key").hint("add --yes to confirm"));
     }
 

@@ -121,7 +121,7 @@ pub(super) fn delete(
     if arguments.prefix.is_none() && !arguments.all {
         let keys = input::keys(&arguments.keys, files)?;
         if !arguments.dry_run {
-            output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.yes))?;
+            output.doubt(files.doubts.drain(..), Consequence::ChangesData)?;
             return delete_keys(&connect()?, output, keys, arguments.require);
         }
 
@@ -137,9 +137,9 @@ pub(super) fn delete(
     if arguments.dry_run {
         selection::dry_run_prefix(&connection, output, &prefix, None)?;
     } else if arguments.all {
-        delete_confirmed(&connection, output, &prefix, arguments.yes)?;
+        delete_confirmed(&connection, output, &prefix)?;
     } else {
-        delete_prefix(&connection, output, &prefix, arguments.yes)?;
+        delete_prefix(&connection, output, &prefix)?;
     }
     Ok(Exit::Ok)
 }
@@ -180,9 +180,9 @@ fn delete_keys(
 }
 
 /// Deletes all keys with the prefix. An empty prefix often comes from an unset variable, so it gets a warning.
-fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8], yes: bool) -> Result<(), Failure> {
+fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8]) -> Result<(), Failure> {
     let started_at = SystemTime::now();
-    let Some(answer) = delete_confirmed(connection, output, prefix, yes)? else { return Ok(()) };
+    let Some(answer) = delete_confirmed(connection, output, prefix)? else { return Ok(()) };
 
     if prefix.is_empty() && answer.deleted > 0 {
         let database = connection.selected_database().unwrap_or_default();
@@ -214,14 +214,13 @@ fn delete_confirmed(
     connection: &Connection,
     output: &mut Output,
     prefix: &[u8],
-    yes: bool,
 ) -> Result<Option<DeletePrefixAnswer>, Failure> {
     let scope = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
         [] => format!("every key{scope}"),
         _ => format!("every key{scope} that begins with `{}`", escape(prefix)),
     };
-    if !yes && !confirmed(output, &what)? {
+    if !confirmed(output, &what)? {
         output.note("nothing was deleted")?;
         return Ok(None);
     }
@@ -237,8 +236,13 @@ fn delete_confirmed(
     Ok(Some(answer))
 }
 
-/// Asks the user to confirm a deletion. Fails if standard input is not a terminal.
+/// Asks the user to confirm a deletion, unless `--yes` does. Fails if standard input is not a terminal.
+///
+/// A script on a terminal gets this question too, because the deletion must not happen without a confirmation.
 pub(super) fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
+    if output.is_confirmed {
+        return Ok(true);
+    }
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));
     }

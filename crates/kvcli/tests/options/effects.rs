@@ -1,6 +1,6 @@
 //! Tests what misplaced, contradictory and ignored options do to the data of a real server.
 
-use kvd_testkit::Server;
+use kvd_testkit::{Server, TerminalSession};
 
 use crate::user::User;
 
@@ -119,27 +119,117 @@ fn an_option_in_place_of_a_value_is_data_with_a_warning() {
     assert_eq!(user.ok("kvcli set -k a --value=--dry-run --quiet"), "");
 }
 
+/// Commands that may write something else than the user has intended.
+const DOUBTFUL: [&str; 10] = [
+    "kvcli redis del k --db 1",
+    "kvcli --db 1 set k=new --db 0",
+    "kvcli --profile one set k=new --url $KVD_URL",
+    "KVD_PROFILE=one kvcli incr n",
+    "kvcli set -k k --value --dry-run",
+    "kvcli set 'url=http://h:1,b/c=2'",
+    "kvcli delete geo:51.5,7",
+    "kvcli import a.csv --database 1",
+    "kvcli --db 1 slow --reset",
+    "KVD_DB=1 kvcli access read-write",
+];
+
+/// Checks that a command succeeds with a warning, and without a question. A question would get the answer no.
+#[track_caller]
+fn assert_only_warns(mut terminal: TerminalSession, line: &str) {
+    terminal.type_in("n\n");
+    let (status, text) = terminal.finish();
+    assert!(status.success() && text.contains("warning: ") && !text.contains("[y/N]"), "{line}: {text}");
+}
+
 #[test]
-fn a_terminal_is_asked_before_data_changes() {
+fn a_person_is_asked_before_data_changes() {
     let (_server, user) = start();
-    for line in ["kvcli redis del k --db 1", "kvcli delete k --read local", "KVD_DB=1 kvcli access read-only"] {
-        let mut terminal = user.on_terminal(line);
+    user.ok("echo a,1 >a.csv");
+
+    for line in DOUBTFUL {
+        let mut terminal = user.typed(line);
         terminal.wait_for("continue? [y/N]");
         terminal.type_in("n\n");
         assert_eq!(terminal.finish().0.code(), Some(2), "{line}");
     }
-    assert_eq!(user.ok("kvcli get k && kvcli access"), "zeroread-write\n");
+    assert_eq!(user.ok("kvcli list && kvcli get k"), "k\nzero");
 
-    for line in ["kvcli redis exists k --db 1", "kvcli ping --db 1", "kvcli delete --prefix x --yes --read local"] {
-        let (status, text) = user.on_terminal(line).finish();
-        assert!(status.success() && text.contains("warning: ") && !text.contains("[y/N]"), "{line}: {text}");
-    }
-
-    let mut terminal = user.on_terminal("kvcli redis del k --db 1");
+    let mut terminal = user.typed("kvcli redis del k --db 1");
     terminal.wait_for("continue? [y/N]");
     terminal.type_in("y\n");
     assert!(terminal.finish().0.success());
     user.run("kvcli get k", 1);
+}
+
+#[test]
+fn a_script_on_a_terminal_is_only_warned() {
+    let (_server, user) = start();
+    user.ok("echo a,1 >a.csv");
+
+    for line in
+        DOUBTFUL.into_iter().chain(["kvcli --read local set k=last", "set -m; kvcli --db 1 slow --reset & wait $!"])
+    {
+        assert_only_warns(user.script_on_terminal(line), line);
+    }
+    assert_eq!(user.ok("kvcli get k"), "last");
+}
+
+#[test]
+fn yes_answers_every_question() {
+    let (_server, user) = start();
+    user.ok("echo a,1 >a.csv");
+
+    let before_command = DOUBTFUL.map(|line| line.replace("kvcli", "kvcli --yes"));
+    let after_command = ["kvcli set 'url=http://h:1,b/c=2' --yes", "kvcli backup create - -y"];
+    for line in before_command.iter().map(String::as_str).chain(after_command) {
+        assert_only_warns(user.typed(line), line);
+    }
+
+    user.ok("kvcli --yes expire --prefix '' 1h && echo 'delete --all' | kvcli shell --yes");
+    assert_eq!(user.ok("kvcli list"), "");
+}
+
+#[test]
+fn an_option_that_cannot_change_a_write_causes_no_question() {
+    let (_server, user) = start();
+    user.ok(r#"echo a,1 >a.csv; echo "profile.same.url = '$KVD_URL'" >> .config/kvd/cli.toml"#);
+
+    for line in [
+        "kvcli --read local set a=1",
+        "kvcli --read local delete a --read lease",
+        "kvcli --json set a=1 -o tsv",
+        "kvcli -o raw incr n -o tsv",
+        "kvcli --json slow --reset",
+        "kvcli --db 1 publish channel message",
+        "kvcli --profile same set a=1 --url $KVD_URL",
+        "kvcli import a.csv --database 1 --db 1",
+        "kvcli set -k a --value --yes",
+        "kvcli redis exists k --db 1",
+        "kvcli ping --db 1",
+    ] {
+        assert_only_warns(user.typed(line), line);
+    }
+}
+
+#[test]
+fn a_script_on_a_terminal_still_confirms_a_deletion_of_many_keys() {
+    let (_server, user) = start();
+    user.ok("kvcli backup create saved && kvcli set k=new");
+
+    for command in [
+        "delete --all",
+        "delete --prefix k",
+        "backup restore saved --replace",
+        "backup restore saved --replace --prefix k",
+    ] {
+        let mut terminal = user.script_on_terminal(&format!("kvcli --read local {command}"));
+        let shown = terminal.wait_for("[y/N]");
+        assert!(!shown.contains("continue?"), "{shown}");
+
+        terminal.type_in("n\n");
+        terminal.finish();
+        assert_eq!(user.ok("kvcli get k"), "new", "{command}");
+    }
 }
 
 #[test]

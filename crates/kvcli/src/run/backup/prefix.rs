@@ -156,7 +156,7 @@ fn prepare(
             manifest.id,
             age(manifest)
         ))?;
-        if !arguments.yes && !confirmed(output, &scope.describe(current_keys))? {
+        if !confirmed(output, &scope.describe(current_keys))? {
             return Ok(None);
         }
     }

@@ -209,7 +209,7 @@ fn prepare(
         losses.extend((lost > 0).then(|| count_of_libraries(lost)));
     }
     losses.extend((!changes.revoke.is_empty()).then(|| format!("the current tokens {}", changes.revoke.join(", "))));
-    if !losses.is_empty() && !arguments.yes && !confirmed(output, &losses.join(" and "))? {
+    if !losses.is_empty() && !confirmed(output, &losses.join(" and "))? {
         return Ok(None);
     }
 
