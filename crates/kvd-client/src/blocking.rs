@@ -1,7 +1,7 @@
 //! A blocking client for programs without an async runtime.
 //!
 //! Each call runs a Tokio runtime on the calling thread until the response arrives or, optionally, the user presses
-//! Ctrl-C. A background thread is started only to resolve a host name.
+//! Ctrl-C. A background thread is started only to resolve a host name, or if the caller is inside another Tokio runtime.
 
 mod access;
 mod activity;
@@ -9,6 +9,7 @@ mod collections;
 mod functions;
 mod queue;
 mod redis;
+mod runtime;
 mod streams;
 mod tokens;
 
@@ -30,17 +31,18 @@ use kvd_rest::body::{
 };
 use kvd_rest::transaction::Mode;
 use kvd_types::{Delete, Revision, Set, UnknownDatabase};
-use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
+use self::runtime::Runtime;
 use crate::retry::{Attempts, Policy};
 use crate::tx::Conclusion;
 use crate::{
     Deleted, Error, ExportOptions, Import, ImportAnswer, ListOptions, Reads, RevisionLog, Txn, Value, Written,
 };
 
-/// A blocking kvd client. Do not use it inside an async runtime; use [`crate::Client`] there.
+/// A blocking kvd client. In an async function, prefer [`crate::Client`], because a blocking call stalls the other tasks of
+/// its thread.
 ///
 /// It has the same methods and errors as [`crate::Client`]. Clones are cheap and share their connections.
 #[derive(Clone, Debug)]
@@ -79,7 +81,9 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NoRuntime`] if the runtime cannot be created.
     pub fn new(client: crate::Client) -> Result<Self, Error> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::NoRuntime)?;
+        let runtime = Runtime::new().map_err(Error::NoRuntime)?;
+        // A connection works only while the runtime that has opened it runs, so two runtimes must not share a pool.
+        let client = client.with_own_connections();
         Ok(Client { client, runtime: Arc::new(runtime), interrupts: Arc::default() })
     }
 
@@ -93,7 +97,7 @@ impl Client {
     pub fn catch_interrupts(&self) -> Result<(), Error> {
         // Let the runtime process signals that arrived while it was idle, so that the new listener does not receive
         // them.
-        self.runtime.block_on(tokio::task::yield_now());
+        self.runtime.block_on(self.runtime.run_rounds(1))?;
         let _runtime = self.runtime.enter();
         *self.interrupts() = Some(signal(SignalKind::interrupt()).map_err(Error::NoRuntime)?);
         Ok(())
@@ -116,26 +120,25 @@ impl Client {
 
     fn drive<T>(&self, call: impl Future<Output = Result<T, Error>>, is_write: bool) -> Result<T, Error> {
         let mut outcome = Err(Error::Interrupted { is_write });
-        self.run_until_interrupted(pin!(call.map(|result| outcome = result)));
+        self.run_until_interrupted(pin!(call.map(|result| outcome = result)))?;
         outcome
     }
 
     /// Takes a trait object, so that all calls share one copy of the runtime's loop.
-    fn run_until_interrupted(&self, call: Pin<&mut dyn Future<Output = ()>>) {
+    fn run_until_interrupted(&self, call: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Error> {
         let interrupted = poll_fn(|context| match &mut *self.interrupts() {
             Some(signal) => signal.poll_recv(context).map(drop),
             None => Poll::Pending,
         });
 
         let call = async {
-            // A pooled connection may have closed while the runtime was idle. The first yield lets the runtime notice
+            // A pooled connection may have closed while the runtime was idle. The first round lets the runtime notice
             // that, and the second lets it drop the connection.
-            tokio::task::yield_now().await;
-            tokio::task::yield_now().await;
+            self.runtime.run_rounds(2).await;
             call.await
         };
 
-        self.runtime.block_on(select(interrupted, pin!(call)));
+        self.runtime.block_on(select(interrupted, pin!(call))).map(drop)
     }
 
     /// See [`crate::Client::reading`].
@@ -274,9 +277,9 @@ impl Client {
     /// See [`crate::Client::view`].
     pub fn view<T, E: From<Error>>(&self, body: impl FnOnce(&Tx) -> Result<T, E>) -> Result<T, E> {
         let mut attempts = Attempts::new(Policy::CONFLICT);
-        let tx = self.of(self.runtime.block_on(self.client.begin_with_retry(Mode::ReadOnly, &mut attempts))?);
+        let tx = self.of(self.runtime.block_on(self.client.begin_with_retry(Mode::ReadOnly, &mut attempts))??);
         let outcome = body(&tx);
-        self.runtime.block_on(tx.tx.abandon());
+        self.runtime.block_on(tx.tx.abandon())?;
         outcome
     }
 
@@ -297,10 +300,10 @@ impl Client {
     pub fn update<T, E: From<Error>>(&self, mut body: impl FnMut(&Tx) -> Result<T, E>) -> Result<T, E> {
         let mut attempts = Attempts::new(Policy::CONFLICT);
         loop {
-            let async_tx = self.runtime.block_on(self.client.begin_with_retry(Mode::ReadWrite, &mut attempts))?;
+            let async_tx = self.runtime.block_on(self.client.begin_with_retry(Mode::ReadWrite, &mut attempts))??;
             let tx = self.of(async_tx);
             let outcome = body(&tx);
-            if let Conclusion::Ended(outcome) = self.runtime.block_on(tx.tx.conclude(outcome, &mut attempts)) {
+            if let Conclusion::Ended(outcome) = self.runtime.block_on(tx.tx.conclude(outcome, &mut attempts))? {
                 return outcome;
             }
         }
@@ -315,7 +318,10 @@ impl Client {
         Ok(Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() })
     }
 
-    /// See [`crate::Client::import`]. `file` is read on the calling thread, as fast as the server accepts the data.
+    /// See [`crate::Client::import`]. `file` is read as fast as the server accepts the data.
+    ///
+    /// # Panics
+    /// Reading `file` must not call this client or a clone of it.
     pub fn import(&self, import: Import, mut file: impl Read + Send + 'static) -> Result<ImportAnswer, Error> {
         let pieces = std::iter::from_fn(move || {
             let mut piece = Vec::with_capacity(READ_BYTES);

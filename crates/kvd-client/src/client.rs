@@ -66,6 +66,11 @@ impl Client {
         }
     }
 
+    /// Returns this client with an empty connection pool of its own.
+    pub(crate) fn with_own_connections(self) -> Client {
+        Client { members: self.members.with_own_connections(), ..self }
+    }
+
     /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the
     /// contacted member's own data, which may be stale. Transactions and watches are not affected.
     ///

@@ -37,6 +37,13 @@ impl Members {
         Members { servers: servers.into(), first: Arc::default() }
     }
 
+    pub(crate) fn with_own_connections(&self) -> Members {
+        Members {
+            servers: self.servers.iter().map(Transport::with_own_connections).collect(),
+            first: Arc::clone(&self.first),
+        }
+    }
+
     pub(crate) fn address(&self, at: usize) -> &Address {
         self.servers[at].address()
     }

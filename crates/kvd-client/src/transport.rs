@@ -72,6 +72,7 @@ pub(crate) type Upload = UnsyncBoxBody<Bytes, Cause>;
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     http: HttpClient<Connector, Either<TrackedBody<Full<Bytes>>, Upload>>,
+    connector: Connector,
     address: Address,
     request_timeout: RequestTimeout,
     /// The `Authorization` header that is sent with every request.
@@ -90,8 +91,12 @@ impl Transport {
         let http = HttpClient::builder(TokioExecutor::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .retry_canceled_requests(true)
-            .build(connector);
-        Transport { http, address, request_timeout, authorization }
+            .build(connector.clone());
+        Transport { http, connector, address, request_timeout, authorization }
+    }
+
+    pub(crate) fn with_own_connections(&self) -> Transport {
+        Transport::new(self.address.clone(), self.connector.clone(), self.request_timeout, self.authorization.clone())
     }
 
     pub(crate) fn address(&self) -> &Address {

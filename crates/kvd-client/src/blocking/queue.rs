@@ -4,7 +4,7 @@ use super::Client;
 use crate::{Error, MembersChanged, PopOptions};
 
 /// The number of scheduler rounds in which the task of an abandoned request certainly closes its connection.
-const CLOSING_YIELDS: usize = 4;
+const CLOSING_ROUNDS: usize = 4;
 
 impl Client {
     /// See [`crate::Client::pop_with`].
@@ -13,11 +13,7 @@ impl Client {
 
         // The runtime runs only during calls. If it left the connection open, the server would pop a job for nobody.
         if popped.is_err() {
-            self.runtime.block_on(async {
-                for _ in 0..CLOSING_YIELDS {
-                    tokio::task::yield_now().await;
-                }
-            });
+            self.runtime.block_on(self.runtime.run_rounds(CLOSING_ROUNDS))?;
         }
         popped
     }

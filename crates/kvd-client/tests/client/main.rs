@@ -3,6 +3,7 @@
 
 mod failures;
 mod members;
+mod nested;
 mod requests;
 mod streams;
 mod support;
