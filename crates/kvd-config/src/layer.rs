@@ -50,6 +50,8 @@ pub fn known_keys() -> impl Iterator<Item = String> {
 pub struct Layers {
     /// The settings, keyed by `section.key`.
     settings: BTreeMap<String, Setting>,
+    /// The values in the configuration file, including those that a later source overrides.
+    in_file: BTreeMap<String, Value>,
 }
 
 /// A setting's value and origin.
@@ -95,6 +97,7 @@ impl Layers {
         let values: Table = toml::from_str(text).map_err(|error| to_error(error, &keys))?;
         for key in keys {
             if let Some(value) = find(&values, &key.name) {
+                self.in_file.insert(key.name.clone(), value.clone());
                 self.settings.insert(key.name, Setting { value: value.clone(), origin: location(key.start) });
             }
         }
@@ -192,6 +195,11 @@ impl Layers {
     /// Returns every explicitly set key with its effective value.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
+    }
+
+    /// Returns the values in the configuration file, including those that a later source overrides.
+    pub fn in_file(&self) -> &BTreeMap<String, Value> {
+        &self.in_file
     }
 
     /// Returns a warning for each duration that is written with the unit `M`.

@@ -1,10 +1,13 @@
 //! Reads a running server's configuration again, and switches to another file when `kvd reload --config` asks for it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
 use kvd_config::{CommandLine, Loaded};
 use kvd_store::locked;
+use toml::Value;
+use tracing::warn;
 
 use crate::daemon::{Instance, Launch, Ready, Sources, requested_file};
 use crate::flags::ServeArgs;
@@ -24,6 +27,8 @@ struct State {
     file: Option<PathBuf>,
     launch: Option<Launch>,
     sources: Sources,
+    /// The values in the configuration file when it was last read.
+    in_file: BTreeMap<String, Value>,
 }
 
 /// A configuration that has been read, but is not in effect yet.
@@ -36,7 +41,7 @@ pub(crate) struct Candidate {
 impl ConfigSource {
     pub(crate) fn new(args: &ServeArgs, dir: PathBuf, loaded: &Loaded, launch: Option<Launch>) -> ConfigSource {
         let sources = Sources::new(loaded, &args.command_line(), &dir);
-        let state = Mutex::new(State { file: None, launch, sources });
+        let state = Mutex::new(State { file: None, launch, sources, in_file: loaded.layers.in_file().clone() });
         ConfigSource { args: args.clone(), dir, instance: OnceLock::new(), state }
     }
 
@@ -59,8 +64,9 @@ impl ConfigSource {
         Ok(Candidate { loaded, requested })
     }
 
-    /// Records that `candidate` is in effect, for later reloads and for `kvd restart`.
-    pub(crate) fn commit(&self, candidate: &Candidate) -> anyhow::Result<()> {
+    /// Records that `candidate` is in effect, for later reloads and for `kvd restart`. `by_config_set` names the settings that
+    /// CONFIG SET overrides.
+    pub(crate) fn commit(&self, candidate: &Candidate, by_config_set: &[&str]) -> anyhow::Result<()> {
         let mut state = locked(&self.state);
         if let Some(file) = &candidate.requested {
             state.file = Some(file.clone());
@@ -68,7 +74,19 @@ impl ConfigSource {
         }
 
         let sources = Sources::new(&candidate.loaded, &self.command_line(state.file.as_deref()), &self.dir);
-        let sources = sources.following(&state.sources, candidate.requested.is_some());
+        let mut sources = sources.following(&state.sources, candidate.requested.is_some());
+
+        // An edit is reported until it takes effect, because a signal or another command may have caused this reload.
+        let in_file = candidate.loaded.layers.in_file();
+        let is_edited = |name: &String| state.in_file.get(name) != in_file.get(name);
+        let is_pending = |name: &String| in_file.contains_key(name) && state.sources.has_overridden_edit(name);
+        let edited = kvd_config::known_keys().filter(|name| is_edited(name) || is_pending(name));
+        sources.record_overridden_edits(edited, &candidate.loaded, by_config_set);
+        for (_, warning) in sources.overridden_edits() {
+            warn!("{warning}");
+        }
+
+        state.in_file.clone_from(in_file);
         let has_changed = sources != state.sources || candidate.requested.is_some();
         state.sources = sources;
         drop(state);

@@ -130,6 +130,8 @@ Examples:
     /// is invalid, nothing changes and the exit status is 2. SIGHUP also triggers a reload. A reload
     /// reopens the log file, which supports log rotation.
     ///
+    /// The command names each setting that has changed, and each edit that a flag, a variable or CONFIG SET overrides.
+    ///
     /// With --config, the server reads that file from now on. It keeps its other flags and its environment.
     ///
     /// A value from `kvcli config set` or CONFIG SET stays in effect, unless you have edited that setting and the server

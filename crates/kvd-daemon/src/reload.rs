@@ -37,6 +37,9 @@ const RELOADABLE: [&str; 18] = [
     "tls.key",
 ];
 
+/// The names of the settings that CONFIG SET overrides.
+type ConfigSetOverrides = Vec<&'static str>;
+
 /// The state needed to reload the configuration and report what changed.
 pub(crate) struct Reload {
     source: Arc<ConfigSource>,
@@ -59,7 +62,10 @@ impl Reload {
         Reload { source, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
     }
 
-    async fn read_and(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
+    async fn read_and(
+        &self,
+        apply: impl FnOnce(&Config) -> anyhow::Result<ConfigSetOverrides>,
+    ) -> anyhow::Result<Vec<String>> {
         let source = Arc::clone(&self.source);
         // Loading can block on DNS lookups.
         let candidate =
@@ -71,7 +77,7 @@ impl Reload {
     fn apply(
         &self,
         candidate: &Candidate,
-        apply: impl FnOnce(&Config) -> anyhow::Result<()>,
+        apply: impl FnOnce(&Config) -> anyhow::Result<ConfigSetOverrides>,
     ) -> anyhow::Result<Vec<String>> {
         let loaded = &candidate.loaded;
         let mut config = loaded.config.clone();
@@ -83,8 +89,8 @@ impl Reload {
             }
         }
 
-        apply(&config)?;
-        if let Err(error) = self.source.commit(candidate) {
+        let overridden = apply(&config)?;
+        if let Err(error) = self.source.commit(candidate, &overridden) {
             error!("kvd commands will not know the server's current configuration and token files: {error:#}");
         }
         self.logging.set_level(config.log.level)?;
@@ -112,8 +118,9 @@ impl Reload {
     /// Returns the configuration for a restart within this process: `started`, with the current value of each setting in
     /// [`RELOADABLE`]. A listed node reads its configuration again, because it does not reload while it waits for its cluster.
     pub(crate) fn for_restart(&self, started: &Config) -> Config {
+        let check = |config: &Config| kvd_server::check_files(config).map(|()| ConfigSetOverrides::new());
         if !started.cluster.nodes.is_empty()
-            && let Err(error) = self.source.read().and_then(|candidate| self.apply(&candidate, kvd_server::check_files))
+            && let Err(error) = self.source.read().and_then(|candidate| self.apply(&candidate, check))
         {
             error!("cannot reload the configuration, so the previous one stays in effect: {error:#}");
         }
@@ -151,7 +158,10 @@ impl Reload {
 
 impl Supervisor for Reload {
     /// If the configuration is invalid, no setting changes.
-    async fn reload(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
+    async fn reload(
+        &self,
+        apply: impl FnOnce(&Config) -> anyhow::Result<ConfigSetOverrides>,
+    ) -> anyhow::Result<Vec<String>> {
         notify::reloading();
         // Reopen the log even if the configuration turns out to be invalid.
         if let Some(log) = &self.log

@@ -4,7 +4,7 @@
 use kvd_cluster::Tokens as Agreed;
 use kvd_config::{Config, SlowLog};
 use kvd_resp::events::Events;
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::memory_settings::{COMMENT, DEFAULT};
 use crate::pubsub::channels::NOTIFY_ENTRY;
@@ -41,6 +41,15 @@ impl LiveSettings {
         settings
     }
 
+    /// Returns the names of the settings to which CONFIG SET has given another value than the configured one.
+    pub(crate) fn overridden(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let slow_log = self.slow_log();
+        let events = (self.events() != self.configured_events).then_some("resp.notify");
+        let threshold = (slow_log.threshold != self.configured_slow_log.threshold).then_some("slow_log.threshold");
+        let entries = (slow_log.entries_max != self.configured_slow_log.entries_max).then_some("slow_log.entries_max");
+        [events, threshold, entries].into_iter().flatten()
+    }
+
     /// Applies the overrides found in `entries`.
     pub(crate) fn adopt(&mut self, entries: &Agreed) {
         for entry in [NOTIFY_ENTRY, THRESHOLD_ENTRY, ENTRIES_MAX_ENTRY] {
@@ -63,9 +72,6 @@ impl LiveSettings {
         for (entry, has_changed) in changes {
             if has_changed && !is_member {
                 self.overrides.remove(entry);
-            } else if has_changed && self.overrides.contains_key(entry) {
-                let name = entry.trim_start_matches("setting:");
-                warn!("{name} has no effect, because CONFIG SET overrides it. Change it with `kvcli config set`");
             }
         }
 

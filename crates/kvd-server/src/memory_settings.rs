@@ -1,7 +1,7 @@
 //! The memory limit and policy of a running server: the configured values, and the overrides from CONFIG SET.
 
 use kvd_cluster::Tokens as Agreed;
-use tracing::{error, warn};
+use tracing::error;
 
 use kvd_config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy};
 
@@ -43,6 +43,14 @@ impl MemorySettings {
         memory
     }
 
+    /// Returns the names of the settings to which CONFIG SET has given another value than the configured one.
+    pub(crate) fn overridden(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let current = self.current();
+        let max = (current.max != self.configured.max).then_some("memory.max");
+        let policy = (current.policy != self.configured.policy).then_some("memory.policy");
+        [max, policy].into_iter().flatten()
+    }
+
     /// Returns the limit for all request bodies together.
     pub(crate) fn inbound_bytes_max(&self) -> usize {
         self.uncapped_inbound_bytes_max.min(self.current().inbound_bytes_max())
@@ -50,11 +58,11 @@ impl MemorySettings {
 
     /// Applies a reloaded configuration. A setting that has changed replaces its CONFIG SET override, except in a cluster.
     pub(crate) fn reload(&mut self, config: &Config, is_member: bool) {
-        if self.configured.max != config.memory.max {
-            remove_override(&mut self.max, "memory.max", "maxmemory", is_member);
+        if self.configured.max != config.memory.max && !is_member {
+            self.max = None;
         }
-        if self.configured.policy != config.memory.policy {
-            remove_override(&mut self.policy, "memory.policy", "maxmemory-policy", is_member);
+        if self.configured.policy != config.memory.policy && !is_member {
+            self.policy = None;
         }
 
         self.configured.max = config.memory.max;
@@ -70,18 +78,6 @@ impl MemorySettings {
         for reason in [max, policy].into_iter().flatten().filter_map(Result::err) {
             error!("this version cannot apply a memory setting of the cluster: {reason}");
         }
-    }
-}
-
-/// Removes the override of the setting `name`. A member only warns, because the override belongs to the whole cluster.
-fn remove_override<T>(value: &mut Option<T>, name: &str, parameter: &str, is_member: bool) {
-    if !is_member {
-        *value = None;
-    } else if value.is_some() {
-        warn!(
-            "{name} has no effect, because CONFIG SET overrides it. To remove the override, send \
-             `CONFIG SET {parameter} {DEFAULT}`"
-        );
     }
 }
 

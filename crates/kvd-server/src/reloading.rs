@@ -15,10 +15,11 @@ use crate::state::ReloadResponder;
 
 /// The program that runs the server.
 pub trait Supervisor {
-    /// Reads the configuration again and calls `apply` with it. Returns the changed settings that need a restart.
+    /// Reads the configuration again and calls `apply` with it, which returns the settings that CONFIG SET still overrides.
+    /// Returns the changed settings that need a restart.
     fn reload(
         &self,
-        apply: impl FnOnce(&Config) -> anyhow::Result<()>,
+        apply: impl FnOnce(&Config) -> anyhow::Result<Vec<&'static str>>,
     ) -> impl Future<Output = anyhow::Result<Vec<String>>>;
 
     /// Reports that the server is shutting down.
@@ -55,7 +56,7 @@ pub(crate) async fn serve(
             files = new_files;
             current = config.clone();
             stop_timeout.set(config.stop_timeout);
-            Ok(())
+            Ok(server.overridden_settings())
         });
         let outcome = outcome.await.map_err(|error| format!("{error:#}"));
 

@@ -222,6 +222,12 @@ impl ServerState {
         self.change_memory(|settings| settings.adopt(entries));
     }
 
+    /// Returns the names of the settings to which CONFIG SET has given another value than the configured one.
+    pub(crate) fn overridden_settings(&self) -> Vec<&'static str> {
+        let memory = self.memory_settings().overridden();
+        memory.chain(locked(&self.live_settings).overridden()).collect()
+    }
+
     fn change_live_settings(&self, change: impl FnOnce(&mut LiveSettings)) {
         // Hold the lock until the function returns, so that concurrent changes are applied in order.
         let mut settings = locked(&self.live_settings);

@@ -99,7 +99,13 @@ fn a_reload_by_the_service_manager_fails_when_the_configuration_is_refused() {
 
     // The server is found by its process ID, because the configured directory only applies after a restart.
     fs::write(&file, "[storage]\ndir = \"elsewhere\"\n[http]\nallowed_hosts = [\"kv.example\"]\n").unwrap();
-    assert_eq!(reload(), (Some(0), String::new()));
+    let (code, messages) = reload();
+    assert_eq!(code, Some(0));
+    assert!(messages.starts_with("http.allowed_hosts changed"), "{messages}");
+    assert!(
+        messages.contains("storage.dir has no effect, because the server was started with --data-dir"),
+        "{messages}"
+    );
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 200);
 
     fs::write(&file, "[server]\nworkers = 0\n").unwrap();

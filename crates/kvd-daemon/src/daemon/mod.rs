@@ -12,6 +12,7 @@
 //! A server prints one startup line when it is ready, so the process that starts it need not poll or guess ports.
 
 mod admin_client;
+mod changed_settings;
 mod continuity;
 mod descriptors;
 mod instance;

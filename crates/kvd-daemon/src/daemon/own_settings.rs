@@ -6,7 +6,7 @@ use std::path::Path;
 use kvd_config::Loaded;
 use kvd_files::quoted;
 
-use super::sources::{is_from_file, is_same_file, setting_variables};
+use super::sources::{is_from_file, is_same_file, override_warning, setting_variables};
 use super::{Ready, Sources};
 
 /// The variables that do their job by selecting a server.
@@ -75,16 +75,13 @@ impl OwnSettings<'_> {
         ))
     }
 
-    /// Returns a warning for each setting in the command's file that a flag or a variable of the server overrides.
+    /// Returns a warning for each setting in the command's file that a flag or a variable of the server overrides, unless the
+    /// server reports that itself.
     pub(super) fn overridden(&self, ready: &Ready) -> Vec<String> {
         let in_file = self.loaded.layers.settings().filter(|(_, setting)| is_from_file(self.loaded, &setting.origin));
         let warnings = in_file.filter_map(|(name, setting)| {
-            let origin = ready.sources.as_ref()?.override_of(name)?;
-            Some(format!(
-                "{name} ({}) has no effect, because the server was started with {origin}. To change that, stop the server \
-                 and start it again",
-                setting.origin
-            ))
+            let sources = ready.sources.as_ref().filter(|sources| !sources.has_overridden_edit(name))?;
+            Some(override_warning(&format!("{name} ({})", setting.origin), sources.override_of(name)?))
         });
         warnings.collect()
     }

@@ -14,6 +14,7 @@ use kvd_store::CLUSTER;
 use serde::Deserialize;
 
 use super::admin_client::send_request;
+use super::changed_settings::ListedSettings;
 use super::running::{self, ready_servers};
 use super::switch::{while_requesting, withdraw_request};
 use super::{Instance, OwnSettings, Ready, ServerSelector};
@@ -56,12 +57,17 @@ pub(crate) fn reload(own: &OwnSettings<'_>, which: &ServerSelector, pid: Option<
         // An interrupted command may have left its request behind.
         withdraw_request(&instance, ready.pid)?;
     }
+
+    let previous = ready.as_ref().map(|ready| ListedSettings::fetch(&instance, ready));
     let switch = ready.as_ref().and_then(|ready| Some((ready, own.new_file(ready)?)));
     let waiting = match switch {
         Some((ready, file)) => switch_file(&instance, ready, own, file)?,
         None => request_reload(&instance)?,
     };
 
+    if let Some(previous) = previous {
+        print_changes(&instance, previous);
+    }
     let is_complete = print_file_warnings(&instance, own, switch.is_some())?;
     check_certificate(&instance, &waiting)?;
 
@@ -77,6 +83,15 @@ pub(crate) fn reload(own: &OwnSettings<'_>, which: &ServerSelector, pid: Option<
         print_line("the configuration was reloaded, except for the settings in the warnings")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the changed settings on standard error, because scripts may read the one line on standard output. The reload has
+/// succeeded, so a failure is only a warning.
+fn print_changes(instance: &Instance, previous: anyhow::Result<ListedSettings>) {
+    match previous.and_then(|previous| previous.changes(instance)) {
+        Ok(changes) => changes.iter().for_each(|change| note(change)),
+        Err(error) => print_warnings([format!("cannot list the settings that have changed: {error:#}")]),
+    }
 }
 
 /// Makes the server read `file` from now on, and returns the changed settings that need a restart.
@@ -121,6 +136,7 @@ pub(super) fn print_file_warnings(
 
     if let Some(sources) = &ready.sources {
         print_warnings(sources.months_warnings());
+        unapplied.extend(sources.overridden_edits().iter().map(|(_, warning)| warning.clone()));
         let lost = |file: &Path| {
             format!("{} no longer exists: restore it, or name another file with --config", file.display())
         };

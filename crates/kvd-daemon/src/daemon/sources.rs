@@ -29,6 +29,23 @@ pub(crate) struct Sources {
     /// The settings that a flag or a variable overrides, each with its origin.
     #[serde(default)]
     overrides: Vec<(String, String)>,
+    /// The settings whose edits in the configuration file have no effect, each with the warning that says why.
+    #[serde(default)]
+    overridden_edits: Vec<(String, String)>,
+}
+
+/// Returns the warning about a setting in the configuration file that a flag or a variable overrides.
+pub(super) fn override_warning(setting: &str, origin: &str) -> String {
+    format!(
+        "{setting} has no effect, because the server was started with {origin}. To change that, stop the server and start it \
+         again"
+    )
+}
+
+fn config_set_warning(name: &str) -> String {
+    format!(
+        "{name} has no effect, because CONFIG SET overrides it. To remove the override, run `kvcli config set {name} default`"
+    )
 }
 
 /// Returns whether the setting with this origin comes from the configuration file.
@@ -65,6 +82,7 @@ impl Sources {
             is_tokens_file_fixed: loaded.config.tokens.is_some() && !is_from_file(loaded, origin),
             variables: setting_variables(),
             overrides: overrides.map(|(name, setting)| (name.to_owned(), setting.origin.clone())).collect(),
+            overridden_edits: Vec::new(),
         }
     }
 
@@ -76,6 +94,34 @@ impl Sources {
         }
         self.tokens_file = self.tokens_file.or_else(|| previous.tokens_file.clone());
         self
+    }
+
+    /// Records which of the `edited` settings a flag, a variable or CONFIG SET overrides.
+    pub(crate) fn record_overridden_edits(
+        &mut self,
+        edited: impl Iterator<Item = String>,
+        loaded: &Loaded,
+        by_config_set: &[&str],
+    ) {
+        for name in edited {
+            let in_file = loaded.layers.in_file().get(&name);
+            if in_file.is_some() && in_file != loaded.value(&name) {
+                let warning = override_warning(&name, loaded.layers.origin(&name));
+                self.overridden_edits.push((name, warning));
+            } else if by_config_set.contains(&name.as_str()) {
+                let warning = config_set_warning(&name);
+                self.overridden_edits.push((name, warning));
+            }
+        }
+    }
+
+    /// Returns the name of each edited setting that has no effect, with the warning that says why.
+    pub(crate) fn overridden_edits(&self) -> &[(String, String)] {
+        &self.overridden_edits
+    }
+
+    pub(crate) fn has_overridden_edit(&self, name: &str) -> bool {
+        self.overridden_edits.iter().any(|(edited, _)| edited == name)
     }
 
     /// Returns the configuration file that the server has read last.
