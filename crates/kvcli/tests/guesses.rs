@@ -157,6 +157,7 @@ fn env_files_with_the_extension_of_properties_are_recognized_or_cause_a_warning(
 
     for (text, expected, has_warning) in [
         ("export HOST=db\n", "HOST\tdb\n", false),
+        ("export A=1\nexport A=2\n", "A\t2\n", false),
         ("# comment\nA='x y'\n  export\tB=\"2\"\n", "A\tx y\nB\t2\n", false),
         ("A='C:\\users'\n", "A\tC:\\\\users\n", false),
         ("A='x y'\n", "A\t'x y'\n", true),
@@ -220,7 +221,14 @@ fn consul_values_are_not_stored_as_base64_silently() {
     assert!(user.ok("kvcli import -q list.json").contains("--format consul"));
     assert_eq!(take_pairs(&user), "a\ta3Zk\n");
 
+    write(&user, "list.json", br#"[{"key":"a","value":"a3Zk\n"}]"#);
+    let mut terminal = user.on_terminal("exec kvcli import list.json");
+    terminal.wait_for("--format consul");
+    assert_eq!(terminal.finish().0.code(), Some(0));
+    assert_eq!(take_pairs(&user), "a\ta3Zk\\n\n");
+
     for (text, arguments, expected) in [
+        (r#"[{"key":"a","value":"a3\nZk","namespace":"x"},{"key":"b","value":null}]"#, "import", "a\tkvd\nb\t\n"),
         (r#"[{"key":"a","value":"a3Zk"}]"#, "import --format consul", "a\tkvd\n"),
         (r#"[{"key":"a","value":"a3Zk"}]"#, "set --format consul --from", "a\tkvd\n"),
         (r#"[{"Key":"a","Value":"a3Zk"}]"#, "import --format consul", "a\tkvd\n"),

@@ -6,6 +6,7 @@ mod collections;
 mod coordination;
 mod diff;
 mod everyday;
+mod file_rules;
 mod files;
 mod foreign;
 mod formats;

@@ -28,7 +28,9 @@ fn get_output_can_be_piped_into_another_store() {
              kvcli --url {} set --from - --format {format}",
             to.url()
         );
-        assert_eq!(shell(&from, &copy), (0, String::new()), "{format}");
+        let (code, printed) = shell(&from, &copy);
+        let warning = "warning: standard input: items skipped because they have `\"found\":false`: 1\n";
+        assert_eq!((code, &*printed), (0, if format == "ndjson" { warning } else { "" }));
 
         let all = "kvcli get a,bin,temp,missing,none -k '' -o tsv";
         assert_eq!(shell(&to, all), shell(&from, all), "{format}");

@@ -179,7 +179,7 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
             "lines.json",
             b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"found\":false}\n".to_vec(),
             "a\t1\n",
-            String::new(),
+            "warning: lines.json: items skipped because they have `\"found\":false`: 1\n".to_owned(),
         ),
     ] {
         fs::write(path.join(name), bytes).unwrap();

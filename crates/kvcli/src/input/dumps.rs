@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use base64::{DecodeError, Engine as _};
 use kvd_client::Set;
 use kvd_types::Ttl;
 use serde::de::{Error as _, IgnoredAny};
@@ -17,6 +17,8 @@ use super::omitted::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
 use crate::flags::FileFormat;
+
+const LINE_BREAKS: [char; 2] = ['\r', '\n'];
 
 /// The kind of JSON dump, detected from the start of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +64,7 @@ impl Dump {
                     .hint("if it comes from Consul, request /v1/kv/?recurse instead of ?keys"));
             }
             Dump::List(format) if is_consul_response(text, format) => parse_consul_response(file, text, &mut note)?,
-            Dump::List(format) => parse_list(file, text, format, &mut note, &mut files.doubts)?,
+            Dump::List(format) => parse_list(file, text, format, &mut note, &mut files.doubts, &mut files.warnings)?,
         };
         Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, location: None }))))
     }
@@ -94,11 +96,16 @@ fn int64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     number.ok_or_else(|| D::Error::custom(format!("expected an integer, found {value}")))
 }
 
+/// Deserializes a value. Go programs such as Consul write an empty value as null.
+fn text_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
 /// A key-value pair in base64. etcd omits the value if it is empty.
 #[derive(Deserialize)]
 struct EtcdPair {
     key: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "text_or_null")]
     value: String,
     #[serde(default, deserialize_with = "int64")]
     lease: i64,
@@ -145,10 +152,9 @@ fn parse_etcd(
 #[serde(rename_all = "PascalCase")]
 struct ConsulEntry {
     key: String,
-    /// The value in base64, or null if it is empty. `deserialize_with` makes serde require the field even though it is
-    /// an `Option`.
-    #[serde(deserialize_with = "Option::deserialize")]
-    value: Option<String>,
+    /// The value in base64.
+    #[serde(deserialize_with = "text_or_null")]
+    value: String,
     #[serde(default)]
     flags: u64,
 }
@@ -168,9 +174,7 @@ fn parse_consul_response(
 ) -> Result<Vec<Set<'static>>, Failure> {
     let entries: Vec<ConsulEntry> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     note(entries.iter().filter(|entry| entry.flags != 0).count(), "keys imported without their flags");
-    let of_entry = |entry: ConsulEntry| {
-        set(file, entry.key.into_bytes(), decode(file, &entry.value.unwrap_or_default())?, Ttl::None)
-    };
+    let of_entry = |entry: ConsulEntry| set(file, entry.key.into_bytes(), decode(file, &entry.value)?, Ttl::None);
     entries.into_iter().map(of_entry).collect()
 }
 
@@ -179,6 +183,7 @@ fn parse_consul_response(
 #[serde(deny_unknown_fields)]
 struct ListedPair {
     key: String,
+    #[serde(deserialize_with = "text_or_null")]
     value: String,
     /// Consul's per-key flags. Consul's exports always have the field, but `consul kv import` does not need it.
     flags: Option<u64>,
@@ -211,14 +216,14 @@ fn format_of_list(pairs: &[ListedPair]) -> Option<FileFormat> {
         return Some(FileFormat::Wrangler);
     }
 
-    let is_base64 = pairs.iter().all(|pair| STANDARD.decode(&pair.value).is_ok());
+    let is_base64 = pairs.iter().all(|pair| decode_wrapped(&pair.value).is_ok());
     if pairs.iter().any(ListedPair::has_consul_field) {
         return is_base64.then_some(FileFormat::Consul);
     }
 
     let looks_encoded = |ListedPair { value, .. }: &ListedPair| {
-        let is_text = STANDARD.decode(value).is_ok_and(|bytes| !bytes.is_empty() && str::from_utf8(&bytes).is_ok());
-        is_text || value.ends_with('=') || value.len() > WORD_BYTES_MAX
+        let is_text = decode_wrapped(value).is_ok_and(|bytes| !bytes.is_empty() && str::from_utf8(&bytes).is_ok());
+        is_text || value.trim_end().ends_with('=') || value.len() > WORD_BYTES_MAX
     };
     if is_base64 && pairs.iter().any(looks_encoded) { None } else { Some(FileFormat::Wrangler) }
 }
@@ -229,6 +234,7 @@ fn parse_list(
     format: Option<FileFormat>,
     note: &mut dyn FnMut(usize, &str),
     doubts: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<Set<'static>>, Failure> {
     let pairs: Vec<ListedPair> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
@@ -237,7 +243,10 @@ fn parse_list(
 
     let format = format.or_else(|| format_of_list(&pairs));
     if format.is_none() && pairs.iter().any(|pair| pair.flags.is_none()) {
-        doubts.push(format!(
+        // Text with line breaks is too often plain text to justify a question.
+        let is_wrapped = pairs.iter().any(|pair| pair.value.contains(LINE_BREAKS));
+        let messages = if is_wrapped && !pairs.iter().any(ListedPair::has_consul_field) { warnings } else { doubts };
+        messages.push(format!(
             "{file}: values without `flags` are read as text, although they may be base64; add --format consul to decode them, \
              or --format wrangler to keep them"
         ));
@@ -256,8 +265,13 @@ fn parse_list(
     pairs.into_iter().map(of_pair).collect()
 }
 
+/// Decodes base64 that may have line breaks, which the `base64` program inserts after 76 characters.
+fn decode_wrapped(text: &str) -> Result<Vec<u8>, DecodeError> {
+    STANDARD.decode(text).or_else(|_| STANDARD.decode(text.replace(LINE_BREAKS, "")))
+}
+
 fn decode(file: &str, text: &str) -> Result<Vec<u8>, Failure> {
-    STANDARD.decode(text).map_err(|error| bad(file, format!("`{text}` is not valid base64: {error}")))
+    decode_wrapped(text).map_err(|error| bad(file, format!("`{text}` is not valid base64: {error}")))
 }
 
 fn set(file: &str, name: Vec<u8>, value: Vec<u8>, ttl: Ttl) -> Result<Set<'static>, Failure> {

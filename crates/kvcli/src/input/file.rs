@@ -2,7 +2,7 @@
 //! and are parsed by the same code as on the server. Every error names its position in the file.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io::Cursor;
 
 use kvd_client::{ItemProblem, Set};
@@ -13,9 +13,10 @@ use serde_json::value::RawValue;
 
 use super::dumps::Dump;
 use super::item::{FileOptions, Item, Items, Text, bad, format_by_name, is_comment};
-use super::json::{check_syntax, one_value};
+use super::json::{check_syntax, join_base64_lines, one_value};
 use super::omitted::Partial;
 use super::properties::Properties;
+use super::tally::Tally;
 use super::{Files, csv, detect, java_properties, key, name, rdb, shell_quote, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
@@ -71,7 +72,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
             match object(&file, &text, format, files)? {
                 Some(items) => Ok(items),
-                None if format == FileFormat::Ndjson => ndjson(&file, 1, &text),
+                None if format == FileFormat::Ndjson => ndjson(&file, 1, &text, &files.tally),
                 None => body(&file, &text, Format::Json),
             }
         }
@@ -134,7 +135,7 @@ pub(super) fn properties(
     let is_invalid_java = || java_properties::items(file, bytes, options, &mut Files::default()).is_err();
     if has_export || ambiguous.is_some() && is_invalid_java() {
         files.notes.push(format!("{file}: the file has the syntax of a .env file, so it is not read as in Java"));
-        return env_items(file, bytes, files);
+        return Ok(last_of_each_key(env_items(file, bytes, files)?, &files.tally));
     }
 
     if let Some(entry) = ambiguous {
@@ -146,6 +147,17 @@ pub(super) fn properties(
     }
     java_properties::items(file, bytes, options, files)
         .map_err(|failure| failure.hint("if this is a .env file, add --format env"))
+}
+
+/// Drops the items whose key appears again later, as Java does.
+fn last_of_each_key(items: Vec<Item>, tally: &Tally) -> Vec<Item> {
+    let count = items.len();
+    let mut keys = HashSet::new();
+    let mut kept: Vec<Item> = items.into_iter().rev().filter(|item| keys.insert(item.set.key.clone())).collect();
+    kept.reverse();
+
+    tally.add_merged(count - kept.len());
+    kept
 }
 
 fn env_items(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
@@ -241,7 +253,11 @@ pub(super) fn object(
     }
 
     if let Some(name) = properties.misused_name() {
-        let items = if format == FileFormat::Ndjson { ndjson(file, 1, text) } else { body(file, text, Format::Json) };
+        let items = if format == FileFormat::Ndjson {
+            ndjson(file, 1, text, &Tally::default())
+        } else {
+            body(file, text, Format::Json)
+        };
         let hint =
             format!("the property name `{name}` is reserved; to store each property as a key, rename that property");
         items.map_err(|failure| failure.hint(hint))?;
@@ -252,7 +268,7 @@ pub(super) fn object(
 /// Parses NDJSON by joining the lines into one mset body. `first` is the number of the first line.
 ///
 /// The output of `get` is also accepted: its read-only fields and its missing keys are skipped.
-pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, Failure> {
+pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8], tally: &Tally) -> Result<Vec<Item>, Failure> {
     let mut body = b"{\"items\":[".to_vec();
     let mut locations = Vec::new();
 
@@ -263,7 +279,10 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
 
         let location = format!("{file}:{number}");
         one_value(line).map_err(|error| Failure::new(Exit::BadFile, anyhow::anyhow!("{location}:{error}")))?;
-        let Some(item) = item_to_set(line) else { continue };
+        let Some(item) = item_to_set(line) else {
+            tally.add_missing();
+            continue;
+        };
         body.extend_from_slice(if locations.is_empty() { b"" } else { b"," });
         body.extend_from_slice(&item);
         locations.push(location);
@@ -306,9 +325,13 @@ fn index(error: &ItemProblem) -> Option<usize> {
     error.pointer.as_ref()?.strip_prefix("#/items/")?.split('/').next()?.parse().ok()
 }
 
-/// Parses an mset request body.
+/// Parses an mset request body. Unlike the server, it accepts line breaks in base64.
 fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
-    Ok(decode_mset(format, bytes)?.into_iter().map(Set::into_owned).collect())
+    let decode = |bytes: &[u8]| Ok(decode_mset(format, bytes)?.into_iter().map(Set::into_owned).collect());
+    decode(bytes).or_else(|problem| match join_base64_lines(bytes) {
+        Some(joined) if format == Format::Json => decode(&joined),
+        _ => Err(problem),
+    })
 }
 
 fn refused(location: &str, problem: &Problem, detail: &str) -> Failure {
@@ -326,7 +349,7 @@ mod tests {
 
     fn read(format: FileFormat, text: &str) -> Result<Vec<Item>, Failure> {
         match format {
-            FileFormat::Ndjson => ndjson("f", 1, text.as_bytes()),
+            FileFormat::Ndjson => ndjson("f", 1, text.as_bytes(), &Tally::default()),
             FileFormat::Json => body("f", text.as_bytes(), Format::Json),
             _ => unreachable!("other formats are tested in their own modules"),
         }

@@ -14,6 +14,7 @@ use super::file::{env, line_parser, ndjson, object, properties};
 use super::item::{FileOptions, Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::json::check_syntax;
 use super::omitted::{Partial, SkippedCounts};
+use super::tally::Tally;
 use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -45,6 +46,9 @@ pub(crate) fn open_import(
     partial: &Partial,
     files: &mut Files,
 ) -> Result<ImportSource, Failure> {
+    let tally = Tally::new(file);
+    files.tally = tally.clone();
+
     let mut head = Vec::new();
     let read_error =
         |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
@@ -70,6 +74,7 @@ pub(crate) fn open_import(
     }
 
     if form.format.is_none() && rdb::is_rdb(&head) {
+        tally.ignore_default_ttl();
         let left_out = SkippedCounts::default();
         let records = rdb::records(
             file.to_owned(),
@@ -82,14 +87,15 @@ pub(crate) fn open_import(
             left_out,
             has_all_databases: database.is_none(),
             is_snapshot: true,
-            ..ExportEncoder::of_records(records)
+            ..ExportEncoder::of_records(records, tally)
         }));
     }
     if form.format.is_none()
         && let Some(dump) = Dump::of(&head)
     {
         text.read_to_end(&mut head).map_err(read_error)?;
-        return Ok(ImportSource::Pairs(ExportEncoder::new(dump.items(file, &head, partial, files)?)));
+        tally.ignore_default_ttl();
+        return Ok(pairs(dump.items(file, &head, partial, files)?, tally));
     }
     if form.format.is_none() {
         detect::reject_unsupported(file, &head)?;
@@ -104,26 +110,25 @@ pub(crate) fn open_import(
         // A longer document is truncated, so it is not a valid object.
         text.by_ref().take(OBJECT_BYTES_MAX).read_to_end(&mut head).map_err(read_error)?;
         if let Some(items) = object(file, &head, format, files)? {
-            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
+            return Ok(pairs(Box::new(items.into_iter().map(Ok)), tally));
         }
     }
 
     let of_lines = match format {
         FileFormat::Env => {
             text.read_to_end(&mut head).map_err(read_error)?;
-            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(
-                env(file, &head, form, files)?.into_iter().map(Ok),
-            ))));
+            return Ok(pairs(Box::new(env(file, &head, form, files)?.into_iter().map(Ok)), tally));
         }
         FileFormat::Properties => {
             text.read_to_end(&mut head).map_err(read_error)?;
             let items = properties(file, &head, form, files)?;
-            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
+            return Ok(pairs(Box::new(items.into_iter().map(Ok)), tally));
         }
         FileFormat::Consul | FileFormat::Wrangler => {
             text.read_to_end(&mut head).map_err(read_error)?;
             let items = Dump::List(Some(format)).items(file, &head, partial, files)?;
-            return Ok(ImportSource::Pairs(ExportEncoder::new(items)));
+            tally.ignore_default_ttl();
+            return Ok(pairs(items, tally));
         }
         FileFormat::Cbor | FileFormat::Json => {
             if format == FileFormat::Json && (head.len() as u64) < OBJECT_BYTES_MAX {
@@ -140,17 +145,23 @@ pub(crate) fn open_import(
     };
 
     let text: Text = Box::new(Cursor::new(head).chain(text));
-    Ok(ImportSource::Pairs(ExportEncoder::new(match of_lines {
+    let items = match of_lines {
         Some(items) => items(text),
-        None => of_json(file.to_owned(), text),
-    })))
+        None => of_json(file.to_owned(), text, tally.clone()),
+    };
+    Ok(pairs(items, tally))
 }
 
-fn of_json(file: String, text: Text) -> Items {
+fn pairs(items: Items, tally: Tally) -> ImportSource {
+    let records = items.map(|item| item.map(|item| Record::String(item.set)));
+    ImportSource::Pairs(ExportEncoder::of_records(Box::new(records), tally))
+}
+
+fn of_json(file: String, text: Text, tally: Tally) -> Items {
     let lines = (1..).zip(text.split(b'\n'));
     Box::new(lines.flat_map(move |(number, line)| {
         let items = line.map_err(|error| bad(&file, error)).and_then(|line| match std::str::from_utf8(&line) {
-            Ok(_) => ndjson(&file, number, &line),
+            Ok(_) => ndjson(&file, number, &line, &tally),
             Err(_) => Err(bad(&format!("{file}:{number}"), NOT_UTF8)),
         });
         match items {
@@ -169,6 +180,7 @@ pub(crate) struct ExportEncoder {
     line: Cursor<Vec<u8>>,
     parse_error: ParseErrorSlot,
     left_out: SkippedCounts,
+    tally: Tally,
     /// Whether the import includes all databases of a Redis snapshot instead of one selected database.
     pub(crate) has_all_databases: bool,
     /// Whether the file is a Redis snapshot. Each snapshot lists its keys in a different order, so resuming with
@@ -187,11 +199,7 @@ impl ParseErrorSlot {
 }
 
 impl ExportEncoder {
-    fn new(items: Items) -> ExportEncoder {
-        ExportEncoder::of_records(Box::new(items.map(|item| item.map(|item| Record::String(item.set)))))
-    }
-
-    fn of_records(records: Records) -> ExportEncoder {
+    fn of_records(records: Records, tally: Tally) -> ExportEncoder {
         // Version 1 lets older servers import a file that turns out to have only strings.
         let line = Cursor::new(b"{\"kvd_export\":1,\"default_ttl\":true}\n".to_vec());
         ExportEncoder {
@@ -200,6 +208,7 @@ impl ExportEncoder {
             line,
             parse_error: ParseErrorSlot::default(),
             left_out: SkippedCounts::default(),
+            tally,
             has_all_databases: false,
             is_snapshot: false,
         }
@@ -219,10 +228,14 @@ impl ExportEncoder {
         let count = self.count?;
         match self.records.next() {
             Some(Ok(Record::String(set))) => {
+                self.tally.add(&set.key, set.ttl);
                 self.count = Some(count + 1);
                 Some(line(set))
             }
             Some(Ok(Record::Line(line))) => {
+                if line.part == 0 {
+                    self.tally.add(&line.key, line.ttl);
+                }
                 self.count = Some(count + u64::from(!line.has_more));
                 Some([line.encode(Format::Json), b"\n".to_vec()].concat())
             }

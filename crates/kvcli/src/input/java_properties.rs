@@ -38,6 +38,7 @@ pub(super) fn items(file: &str, bytes: &[u8], options: FileOptions, files: &mut 
         if position == items.len() {
             items.push(Item { set, location: Some(location) });
         } else {
+            files.tally.add_merged(1);
             merges_env_keys |= has_other_env_key;
             files.notes.push(format!("{location}: this replaces an earlier value of `{}`", escape(set.key.as_bytes())));
             items[position] = Item { set, location: Some(location) };

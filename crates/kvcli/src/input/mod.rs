@@ -19,7 +19,9 @@ mod properties;
 mod rdb;
 mod reader;
 mod redis;
+mod repeats;
 mod script;
+mod tally;
 mod tsv;
 mod words;
 
@@ -51,6 +53,7 @@ pub(crate) use rdb::{dumped_records, replicated_records};
 pub(crate) use reader::{TextReader, read_utf8};
 pub(crate) use redis::{message, redis_command};
 pub(crate) use script::{Script, script};
+pub(crate) use tally::{Destination, TalliedExport, Tally};
 pub(crate) use words::LineSplitter;
 
 use crate::exit::{Exit, Failure};
@@ -69,6 +72,8 @@ pub(crate) struct Files {
     pub(crate) warnings: Vec<String>,
     /// Warnings about input that has probably been misread, for [`Output::doubt`](crate::render::Output::doubt).
     pub(crate) doubts: Vec<String>,
+    /// The counts for the latest file of key-value pairs.
+    pub(crate) tally: Tally,
 }
 
 /// Whether standard input is still available to the command.

@@ -10,10 +10,11 @@ use kvd_types::Ttl;
 
 use super::file;
 use super::item::{FileOptions, Item};
+use super::tally::{Destination, Tally};
 use super::{Files, base64, commas, key, name, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags;
+use crate::flags::{self, FileFormat};
 use crate::syntax;
 use crate::words::{ArgKind, Word};
 
@@ -22,8 +23,28 @@ pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set
     let Some(path) = &arguments.from else { return pairs_of(&arguments.pairs, files) };
     let mut items = of_words(&arguments.pairs.words.0, files)?;
     let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
-    items.extend(file::read(path.as_os_str().as_bytes(), files, form)?);
-    complete(&arguments.pairs, items)
+    let argument_count = items.len();
+
+    let path = path.as_os_str().as_bytes();
+    files.tally = Tally::new(&name(path));
+    items.extend(file::read(path, files, form)?);
+
+    // These formats cannot ask for a permanent key, so `Ttl::None` means that an item specifies no expiry.
+    if matches!(arguments.format, Some(FileFormat::Consul | FileFormat::Wrangler)) {
+        for item in items[argument_count..].iter_mut().filter(|item| item.set.ttl == Ttl::None) {
+            item.set.ttl = arguments.pairs.ttl.unwrap_or(Ttl::None);
+        }
+        if arguments.pairs.ttl.is_none() {
+            files.tally.ignore_default_ttl();
+        }
+    }
+
+    let sets = complete(&arguments.pairs, items)?;
+    for set in &sets[argument_count..] {
+        files.tally.add(&set.key, set.ttl);
+    }
+    files.warnings.extend(files.tally.warnings(Destination::Set));
+    Ok(sets)
 }
 
 /// Returns the pairs given as arguments, with the flags applied.

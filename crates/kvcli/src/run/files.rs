@@ -1,4 +1,4 @@
-//! The `export` command, and the progress bars of transfers.
+//! The `export` command, and the progress bars and notes of transfers.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
-use kvd_client::blocking::Exported;
+use kvd_client::blocking::{Client, Exported};
 use kvd_client::{Error, ExportOptions, StatsAnswer};
 use kvd_files::{OutputFile, Readers, expand};
 use kvd_rest::body::Format;
@@ -18,7 +18,7 @@ use super::{Connection, libraries, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, FileFormat};
-use crate::input::{format_by_name, shell_quote};
+use crate::input::{Tally, format_by_name, shell_quote};
 use crate::render::{Output, View};
 
 const TO_REDIS: &str = "kvd does not write Redis's files. To load the keys into Redis, run \
@@ -232,4 +232,15 @@ pub(super) fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
     progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));
     progress.enable_steady_tick(TICK);
     progress
+}
+
+/// Prints a note if the server has a default TTL that the items of a file did not get.
+pub(super) fn note_default_ttl(client: &Client, output: &mut Output, tally: &Tally) -> io::Result<()> {
+    // The keys have been written, so a failure of this request must not fail the command.
+    if let Some(note) = tally.default_ttl_note()
+        && client.info().is_ok_and(|info| info.default_ttl_ms.is_some())
+    {
+        output.note(note)?;
+    }
+    Ok(())
 }

@@ -15,15 +15,15 @@ use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 
 use super::backup::advised;
 use super::export_lines::{KeyLines, Renamed};
-use super::files::{SPINNER, bar_template, styled};
+use super::files::{SPINNER, bar_template, note_default_ttl, styled};
 use super::libraries::{count_of_libraries, unsupported};
 use super::upload::ImportError;
 use super::{Connect, count_of_keys, selection, upload};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Import, ImportMode};
 use crate::input::{
-    self, FileOptions, Files, ImportSource, ParseErrorSlot, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader,
-    open_import,
+    self, Destination, FileOptions, Files, ImportSource, ParseErrorSlot, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT,
+    TalliedExport, Tally, TextReader, open_import,
 };
 use crate::render::{Consequence, Output};
 
@@ -38,6 +38,8 @@ pub(super) struct ImportFile {
     progress: ProgressBar,
     parse_error: ParseErrorSlot,
     left_out: SkippedCounts,
+    tally: Tally,
+    is_export: bool,
     is_snapshot: bool,
     has_all_databases: bool,
 }
@@ -63,6 +65,8 @@ impl ImportFile {
                 progress,
                 parse_error: pairs.parse_error(),
                 left_out: pairs.left_out(),
+                tally: files.tally.clone(),
+                is_export: false,
                 is_snapshot: pairs.is_snapshot,
                 has_all_databases: pairs.has_all_databases,
                 reader: Box::new(BufReader::new(pairs)),
@@ -79,6 +83,8 @@ impl ImportFile {
                     progress,
                     parse_error: ParseErrorSlot::default(),
                     left_out: SkippedCounts::default(),
+                    tally: files.tally.clone(),
+                    is_export: true,
                     is_snapshot: false,
                     has_all_databases: false,
                 }
@@ -111,6 +117,15 @@ impl ImportFile {
             .hint("export the keys again without --format cbor"))
     }
 
+    /// Makes the tally cover the items after the first `skip`. Other formats than exports are counted as they are converted.
+    fn count_items(mut self, skip: u64) -> ImportFile {
+        self.tally.skip(skip);
+        if self.is_export {
+            self.reader = Box::new(BufReader::new(TalliedExport::new(self.reader, self.format, self.tally.clone())));
+        }
+        self
+    }
+
     fn add_prefix(mut self, prefix: Vec<u8>) -> Result<ImportFile, Failure> {
         if !prefix.is_empty() {
             self.require_json()?;
@@ -135,6 +150,7 @@ impl ImportFile {
 fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<Exit, Failure> {
     let mut count = 0;
     let name = file.name.clone();
+    let tally = file.tally.clone();
     let left_out = file.read_lines(|lines| {
         while let Some(line) = lines.next()? {
             if line.is_first() {
@@ -145,6 +161,9 @@ fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<
         Ok(())
     })?;
 
+    for warning in tally.warnings(Destination::ImportDryRun) {
+        output.warn(warning)?;
+    }
     output.note(format_args!(
         "{} would be sent, which the server can still reject or skip; nothing was sent",
         count_of_keys(count)
@@ -180,7 +199,8 @@ pub(super) fn import(
     let prefix = input::prefix(arguments.prefix.as_deref())?;
     let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
     let partial = Partial::new(arguments.allow_partial);
-    let file = ImportFile::open(&arguments.file, form, arguments.database, &partial, files)?.add_prefix(prefix)?;
+    let file = ImportFile::open(&arguments.file, form, arguments.database, &partial, files)?;
+    let file = file.count_items(arguments.skip).add_prefix(prefix)?;
     output.notes(files)?;
     output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
     if arguments.dry_run {
@@ -241,6 +261,12 @@ pub(super) fn import(
         let kvd_client::ImportAnswer { items, created, replaced, skipped, .. } = answer;
         output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
     }
+
+    let skipped = answer.skipped.saturating_sub(arguments.skip);
+    for warning in file.tally.warnings(Destination::Import { mode, skipped }) {
+        output.warn(warning)?;
+    }
+    note_default_ttl(client, output, &file.tally)?;
 
     let left_out = file.left_out;
     if let Some(libraries) = take_libraries(&left_out, arguments) {

@@ -136,10 +136,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             let sets = input::pairs(arguments, files)?;
             output.notes(files)?;
             output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
-            match arguments {
-                _ if arguments.dry_run => write::dry_run(output, sets)?,
-                _ if arguments.get => write::set_and_get(&connect()?, output, sets)?,
-                _ => write::set(&connect()?, output, sets, arguments.from.as_deref())?,
+            if arguments.dry_run {
+                write::dry_run(output, sets)?
+            } else {
+                write::set_pairs(&connect()?, output, sets, arguments, &files.tally)?
             }
         }
         Command::Delete(arguments) => write::delete(connect, output, files, arguments)?,

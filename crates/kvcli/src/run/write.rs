@@ -8,19 +8,38 @@ use std::time::SystemTime;
 use kvd_client::{Command, Delete, DeletePrefixAnswer, Key, MultiGetAnswer, OpResult, Revision, Set, Txn};
 use kvd_rest::body::{self, Format, Message};
 
+use super::files::note_default_ttl;
 use super::server::has_partitions;
 use super::{Connect, Connection, count_of_keys, nothing_to_do, read, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure, exceeded_items_max};
 use crate::flags;
-use crate::input::{self, Files, shell_quote};
+use crate::input::{self, Files, Tally, shell_quote};
 use crate::render::{self, Consequence, Output, View};
 
 /// The time of a deletion comes from the client's clock, and a node has only some partitions.
 const ON_NODES: &str = "each node (import every node's file; --list shows the exact time if the clocks differ)";
 
+/// Executes `set`. `tally` has the counts for the file of `--from`, if there is one.
+pub(super) fn set_pairs(
+    connection: &Connection,
+    output: &mut Output,
+    sets: Vec<Set<'static>>,
+    arguments: &flags::Set,
+    tally: &Tally,
+) -> Result<Exit, Failure> {
+    let file = arguments.from.as_deref();
+    let exit =
+        if arguments.get { set_and_get(connection, output, sets)? } else { set(connection, output, sets, file)? };
+
+    if file.is_some() {
+        note_default_ttl(&connection.client, output, tally)?;
+    }
+    Ok(exit)
+}
+
 /// Sets keys atomically. `file` is their source, if they were read with `--from`.
-pub(super) fn set(
+fn set(
     client: &Connection,
     output: &mut Output,
     mut sets: Vec<Set<'static>>,
@@ -58,7 +77,7 @@ fn batch_failure(error: kvd_client::Error, file: Option<&Path>) -> Failure {
 }
 
 /// Sets keys and prints their previous values. The reads and writes run in one transaction.
-pub(super) fn set_and_get(client: &Connection, output: &mut Output, sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
+fn set_and_get(client: &Connection, output: &mut Output, sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
     let count = sets.len();
     if client.tx.is_some() {
         let keys: Vec<Key<'_>> = sets.iter().map(|set| set.key.borrow()).collect();
