@@ -30,6 +30,10 @@ def test_released_data_and_programs_work(lab: Lab, script: str) -> None:
     print(output(sys.executable, "-B", COMPAT / script, lab.bin_dir, timeout_s=TIMEOUT_S))
 
 
+def test_released_programs_work_as_scripts_on_a_terminal(lab: Lab) -> None:
+    print(output(sys.executable, "-B", COMPAT / "program.py", lab.bin_dir, "--terminal", timeout_s=TIMEOUT_S))
+
+
 def test_a_released_user_of_the_client_library_works(lab: Lab) -> None:
     print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, timeout_s=TIMEOUT_S))
 

@@ -320,7 +320,23 @@ def late_configuration() -> None:
             file.unlink()
 
 
+def doubtful_lines() -> None:
+    """Runs lines with an option that has no effect, or with doubtful input. A script must get no question about them."""
+    with Server() as server:
+        cli = Cli(server)
+        cli("--read local set a=1")
+        cli("incr a --read lease", b"2\n")
+        cli("--read local redis SET b 1", ANY)
+        cli("--read local delete b", ANY)
+        cli(["import", write("doubtful.csv", "c,3\n"), "--read", "local"], ANY)
+        cli("set url=http://host/a,d=4")
+        cli("snapshot --json", ANY)
+        cli("access read-write", ANY, env={"KVD_DB": "1"})
+        converse(server.redis(), 'MGET a b c d -> ["2,nil,"3,"4]')
+
+
 PARTS: list[Callable[[], None]] = [
+    doubtful_lines,
     dry_runs,
     compare_and_swap,
     comparisons,
