@@ -39,6 +39,7 @@ STAGES=(
     "memory-partitions-partial  make test-memory FULL=1 MODE=partitions BEHAVIOUR=partial"
     "cluster-faults             make cluster-faults SUMMARY=$target/cluster-faults.json"
     "upgrade-from-release       make cluster-upgrade ONLY=release"
+    "compare-kvcli              make compare-kvcli"
     "upgrade-chain              make cluster-upgrade ONLY=chain"
     "crash-power                make crash KVD_CRASH_TESTS=every_crash"
     "crash-files                make crash KVD_CRASH_TESTS=any_workload_left"

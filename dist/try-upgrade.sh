@@ -9,18 +9,9 @@
 # last release's binaries, BIN_DIR is the directory of this version's binaries, and TRIALS is the kvd-trials program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-last=$(awk '!/^#/ { commit = $1 } END { print commit }' tests/compat/releases.txt)
 # The first commit with clusters is older than the first release that has them.
-target=$(realpath -m "$1") first=48aec85 only=${ONLY:-} sources=$(mktemp -d)
-trap 'rm -r "$sources"' EXIT
+target=$(realpath -m "$1") first=48aec85 only=${ONLY:-}
 [[ $only =~ ^(release|chain|)$ ]] || { echo "error: expected ONLY=release or ONLY=chain, found ONLY=$only" >&2; exit 2; }
-
-# Builds the commit $1 into $target/release-$1/quick.
-build_commit() {
-    mkdir "$sources/$1"
-    git archive "$1" | tar -x -C "$sources/$1"
-    (cd "$sources/$1" && cargo build --profile quick --locked -p kvd -p kvcli --target-dir "$target/release-$1")
-}
 
 upgrade() {
     "${TRIALS:-$target/quick/kvd-trials}" upgrade --log-dir "$target/cluster-logs" "$@"
@@ -31,14 +22,14 @@ current=${BIN_DIR:-$target/quick}
 [[ -n ${TRIALS:-} ]] || cargo build --profile quick --locked -p kvd-trials
 
 if [[ $only != chain ]]; then
-    [[ -n ${OLDER:-} ]] || build_commit "$last"
-    versions=${OLDER:-$target/release-$last/quick},$current
+    older=${OLDER:-$(bash dist/build-commit.sh "$target")}
+    versions=$older,$current
     upgrade --versions "$versions" --rtt-ms "${RTT_MS:-10}"
     upgrade --versions "$versions" --rtt-ms "${RTT_MS:-10}" --partitions 4
 fi
 
 if [[ $only != release ]]; then
-    build_commit "$first"
+    oldest=$(bash dist/build-commit.sh "$target" "$first")
     cargo build --profile quick --locked -p kvd -p kvcli --features kvd/next --target-dir "$target/next"
-    upgrade --logs 'entry of the next version' --versions "$target/release-$first/quick,$current,$target/next/quick"
+    upgrade --logs 'entry of the next version' --versions "$oldest,$current,$target/next/quick"
 fi

@@ -30,15 +30,15 @@ SCENARIOS := tests/examples/clients
 
 # The programs of releases before 0.3.0 are frozen, so they are checked only for syntax errors and undefined names. Later programs
 # import their untyped helpers, one of which has the same name as a module of the examples.
-RELEASED_PROGRAMS = $(wildcard tests/compat/program_[0-9]_*.py)
+TYPED_COMPAT = $(wildcard $(addprefix tests/compat/,program_[0-9]_*.py compare*.py terminal.py))
 
 check-python:
-	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py') $(RELEASED_PROGRAMS)
+	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py') $(TYPED_COMPAT)
 	$(PYTHON) -m ruff check --no-cache --isolated --select F63,F7,F82 tests/compat
 	$(PYTHON) -m mypy --config-file tests/pyproject.toml --cache-dir $(TARGET_DIR)/mypy \
 		$(filter-out $(SCENARIOS)/%,$(call scripts,'*.py'))
 	$(PYTHON) -m mypy --config-file= --cache-dir $(TARGET_DIR)/mypy-compat --strict --allow-untyped-calls --follow-imports=silent \
-		$(RELEASED_PROGRAMS)
+		$(TYPED_COMPAT)
 
 check-shell:
 	$(call program,shellcheck) $(call scripts,'*.sh' '.ci/*')

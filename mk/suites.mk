@@ -1,8 +1,8 @@
 # The tests with outside programs. tests/README.md describes them and their options.
 
-.PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel test-examples \
-	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console test-memory \
-	test-real-size
+.PHONY: pytest test-compat compare-kvcli test-clients test-cluster-clients test-libraries test-workers test-sentinel \
+	test-examples test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console \
+	test-memory test-real-size
 
 # $(call only,PARAMETER,VALUES) selects tests by a parameter. The modes `plain` and `partitioned` have other names in the harness.
 only = $(addprefix --only=$1=,$(patsubst partitioned,partitions,$(patsubst plain,cluster,$2)))
@@ -17,6 +17,10 @@ pytest: $(DEBUG_BUILD) ## Run the Python tests that ARGS selects, as in ARGS=tes
 
 test-compat: $(DEBUG_BUILD) ## Run the programs and open the data of earlier releases
 	$(short-tests) tests/test_compat.py
+
+compare-kvcli: $(RELEASE_BUILD) ## Compare kvcli with that of the last release, of SINCE=VERSION or in OLDER=DIR, on all lines or on those that match ONLY=PATTERN
+	older=$(or $(OLDER),$$(bash dist/build-commit.sh $(TARGET_DIR) $(SINCE))) \
+		&& $(PYTHON) tests/compat/compare.py "$$older" $(RELEASE_BIN) '$(value ONLY)'
 
 test-clients: $(DEBUG_BUILD) ## Test with redis-cli, redis-py, three libraries, Upstash's clients, redis-benchmark, curl and openssl
 	$(short-tests) tests/clients
