@@ -40,9 +40,10 @@ class Cap:
                 usage.reset_peak_resident_bytes(node.pid)
                 self._peaks[node] = 0
 
-    def is_exceeded(self) -> bool:
+    def is_exceeded(self, share: float = 1) -> bool:
+        """Returns whether a node has used more than this share of the bound."""
         self._poll()
-        return max(self._peaks.values()) > self._bound
+        return max(self._peaks.values()) > share * self._bound
 
     def describe(self) -> str:
         node, peak = max(self._peaks.items(), key=lambda item: item[1])

@@ -31,6 +31,10 @@ NO_ROOM = re.compile(r"needs at least (\d+) bytes of memory while it runs, but t
 WAITING_BYTES_MAX = (8 * MIB + MEMORY_MAX // 12) // 2
 ASSURED_BYTES = 24 * MIB + MEMORY_MAX // 64
 
+# These cases have come close to the bound, so they must keep a margin below it.
+CLOSE_CASES = ("post-redis-pipeline-small-store", "script-show-value", "xread-arguments")
+CLOSE_SHARE_MAX = 0.95
+
 # CI runs these combinations. All others are marked as `long`.
 SAMPLE = {
     Topology.STANDALONE: {
@@ -85,6 +89,8 @@ def test_the_bound_holds(stores: Stores, mode: Topology, behaviour: Behaviour, c
         problems.append(str(error) or repr(error))
     if store.cap.is_exceeded():
         problems.insert(0, "the bound was exceeded")
+    elif case in CLOSE_CASES and store.cap.is_exceeded(CLOSE_SHARE_MAX):
+        problems.insert(0, "the margin below the bound is too small")
 
     summary = f"{case} ({behaviour}, {mode}): {store.cap.describe()}"
     print(summary)

@@ -39,6 +39,13 @@ impl<'s> RateSample<'s> {
         RateSample { stats, rates }
     }
 
+    /// Works like [`new`](Self::new) for the totals of several members. If one of them has restarted, the rates are unknown, and
+    /// are reported as 0.
+    pub(crate) fn of_totals(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
+        let has_decreased = COUNTERS.iter().any(|(_, _, count)| count(stats) < count(before));
+        RateSample::new(if has_decreased { stats } else { before }, stats, seconds)
+    }
+
     /// Returns the sample as a human-readable report.
     pub(crate) fn groups(&self) -> Vec<Group> {
         let RateSample { stats, rates } = self;
@@ -117,5 +124,6 @@ mod tests {
         let before = stats(100, 40);
         let now = stats(10, 10);
         assert_eq!(RateSample::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
+        assert_eq!(RateSample::of_totals(&before, &now, 1.0).rates[..2], [0.0, 0.0]);
     }
 }

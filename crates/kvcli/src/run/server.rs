@@ -72,7 +72,8 @@ pub(super) fn watch_stats(
         }
 
         if let Some((then, earlier)) = &before {
-            let sample = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
+            let new_sample = if all_members { RateSample::of_totals } else { RateSample::new };
+            let sample = new_sample(earlier, &stats, (now - *then).as_secs_f64());
             let groups = Vec::from_iter(scope_group.iter().cloned().chain(sample.groups()));
             let out = &mut output.out;
             match output.view {

@@ -27,6 +27,9 @@ impl Replicated {
         if self.member.leadership() != receipt.leadership {
             return Err(StoreError::OUTCOME_UNKNOWN);
         }
-        self.barrier(Receipt { position, ..receipt }).await
+
+        // The mode has changed, so the request must not be repeated as if it had not started.
+        let waited = self.barrier(Receipt { position, ..receipt }).await;
+        waited.map_err(|error| if matches!(error, StoreError::NoLeader) { StoreError::OUTCOME_UNKNOWN } else { error })
     }
 }

@@ -11,7 +11,10 @@
 //!   coordinator checks the modes that the partitions reported under the write's locks. The change finally locks all
 //!   partitions once, which waits for the writes that saw the previous mode.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_types::ReadOnly;
@@ -80,7 +83,17 @@ impl Store {
                     {
                         return Err(StoreError::NoLeader);
                     }
-                    partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
+
+                    // The change waits for partitions without a leader, and must not reach them after the term has ended.
+                    let mut change =
+                        pin!(partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()));
+                    let changed = poll_fn(|context| {
+                        if nodes.has_forwarded_term_ended() {
+                            return Poll::Ready(Err(StoreError::OUTCOME_UNKNOWN));
+                        }
+                        change.as_mut().poll(context)
+                    });
+                    changed.await
                 }
             };
 
@@ -88,6 +101,11 @@ impl Store {
             drop(self.local().storage.libraries.changing.lock().await);
 
             changed.map_err(|error| {
+                // The sender would repeat a request that lacked a leader, but some partitions may have changed already.
+                let is_outdated =
+                    matches!(self, Store::Partitioned(store) if store.node.cluster.has_forwarded_term_ended());
+                let error = if is_outdated { StoreError::OUTCOME_UNKNOWN } else { error };
+
                 let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
                 error.explained(message)
             })

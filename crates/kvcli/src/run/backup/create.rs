@@ -112,10 +112,11 @@ impl Backup<'_> {
         let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
         let libraries = client.libraries()?.unwrap_or_default();
 
-        // The export's revision lies between the two checks. Without a quorum, the second would only wait for a leader again.
+        // The export's revision lies between the two checks. Without a quorum, asking for the mode again would only wait.
         let lacks_quorum = require_whole(&client)? == Mode::Unknown && self.is_local();
         let export = self.export(&client)?;
         if lacks_quorum {
+            require_no_mark(&client, None)?;
             output.warn(UNKNOWN_MODE).map_err(|error| Stopped::Permanently(error.into()))?;
         } else {
             require_whole(&client)?;
@@ -175,12 +176,17 @@ fn require_whole(client: &Client) -> Result<Mode, Stopped> {
         Err(error) if error.code() == Some("no-leader") => (Mode::Unknown, None),
         Err(error) => return Err(error.into()),
     };
+    require_no_mark(client, writer.as_deref()).map(|()| mode)
+}
+
+/// Fails if the store's keys or its only `writer` show an unfinished copy.
+fn require_no_mark(client: &Client, writer: Option<&str>) -> Result<(), Stopped> {
     let has_restore_key = client.get(RESTORE_KEY)?.is_some();
     let mirror_value = if writer.is_some() { client.get(MIRROR_KEY)?.map(|value| value.bytes) } else { None };
 
-    match incomplete_copy(writer.as_deref(), has_restore_key, mirror_value.as_deref()) {
+    match incomplete_copy(writer, has_restore_key, mirror_value.as_deref()) {
         Some(reason) => Err(kvd_backup::Error::IncompleteStore(reason).into()),
-        None => Ok(mode),
+        None => Ok(()),
     }
 }
 
