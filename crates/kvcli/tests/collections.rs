@@ -153,7 +153,7 @@ fn every_encoding_of_redis_and_valkey_is_imported() {
         ("list", format!("{list}{} {}", "m".repeat(70), "n".repeat(126))),
         ("list:plain", format!("a {} b", "p".repeat(130))),
         ("zset", "low\t-inf a\t1.5 b\t2 high\tinf".to_owned()),
-        ("zset:large", "c\t-2 d\t5e-324 a\t0.30000000000000004 b\t1e+300 e\tinf".to_owned()),
+        ("zset:large", "c\t-2 d\t5e-324 a\t0.30000000000000004 b\t1e300 e\tinf".to_owned()),
         ("stream", "1-5\ta\t1\tb\t2 2-0\ta\t3\tb\t4 3-1\tc\t5 5-1\td\t8".to_owned()),
         ("stream:empty", String::new()),
     ];
@@ -198,7 +198,7 @@ fn scores_are_printed_as_the_server_formats_them() {
     let server = Server::start();
     let user = User::at(server.url());
 
-    for score in ["1152921504606846976", "-1152921504606846976", "1e+20", "1e+300", "1e-7", "0.1", "2", "-inf"] {
+    for score in ["1152921504606846976", "-1152921504606846976", "9007199254740994", "1e-7", "0.1", "2", "-inf"] {
         user.ok(&format!("kvcli redis zadd z {score} m"));
         assert_eq!(user.ok("kvcli redis zscore z m"), format!("{score}\n"));
 
@@ -207,11 +207,21 @@ fn scores_are_printed_as_the_server_formats_them() {
             "kvcli incr z 0 --member m",
             "echo incr z 0 --member m | kvcli txn",
             "sh -c 'echo $$ > pid; exec kvcli watch --initial' | (head -1; kill $(cat pid))",
-            "kvcli export --format resp",
             "kvcli pop z",
         ] {
             let text = user.ok(line);
             assert!(text.split_whitespace().any(|word| word == score), "{line}: expected {score}, found {text}");
         }
+    }
+}
+
+#[test]
+fn scores_keep_the_notation_of_earlier_versions() {
+    let server = Server::start();
+    let user = User::at(server.url());
+
+    for score in ["1766000249.039554", "100000000000000000000", "1e300"] {
+        user.ok(&format!("kvcli redis zadd z {score} m"));
+        assert_eq!(user.ok("kvcli members z"), format!("m\t{score}\n"));
     }
 }

@@ -7,11 +7,19 @@ use kvd_client::{Member, MemberEdit, MembersChanged};
 use super::{View, document};
 use crate::escape::escape;
 
-/// Formats a score as the server does in a Redis reply.
-pub(crate) fn score_text(score: f64) -> String {
-    let mut text = String::new();
-    kvd_resp::double::format(score, |bytes| text.push_str(&String::from_utf8_lossy(bytes)));
-    text
+/// The magnitude up to which the server formats a whole score as an integer.
+const INTEGER_SCORE_MAX: f64 = (i64::MAX / 2) as f64;
+
+/// Formats a score with the digits of the server's ZSCORE. The server uses an exponent for some scores, such as timestamps with
+/// microseconds, that scripts for earlier versions of kvcli expect without one.
+fn score_text(score: f64) -> String {
+    if score.fract() == 0.0 && score.abs() <= INTEGER_SCORE_MAX {
+        (score as i64).to_string()
+    } else if (1e-6..1e21).contains(&score.abs()) {
+        score.to_string()
+    } else {
+        format!("{score:e}")
+    }
 }
 
 /// Returns the escaped columns of a member.

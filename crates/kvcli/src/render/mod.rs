@@ -39,7 +39,7 @@ pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
     scalar_table,
 };
-pub(crate) use members::{member_change, member_line, needs_escapes, score_text};
+pub(crate) use members::{member_change, member_line, needs_escapes};
 pub(crate) use rates::RateSample;
 pub(crate) use redis::redis_reply;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};

@@ -86,17 +86,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-rest"]),
     (
         "kvcli",
-        &[
-            "kvd-backup",
-            "kvd-client",
-            "kvd-files",
-            "kvd-platform",
-            "kvd-rdb",
-            "kvd-resp",
-            "kvd-rest",
-            "kvd-tls",
-            "kvd-types",
-        ],
+        &["kvd-backup", "kvd-client", "kvd-files", "kvd-platform", "kvd-rdb", "kvd-rest", "kvd-tls", "kvd-types"],
     ),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),

@@ -28,7 +28,6 @@ use tempfile::SpooledTempFile;
 use super::encode::CommandWriter;
 use crate::exit::{Exit, Failure};
 use crate::input::Record;
-use crate::render::score_text;
 
 /// The size above which the deferred commands move from memory to a temporary file.
 const DEFERRED_MEMORY_BYTES_MAX: usize = 1 << 20;
@@ -208,10 +207,13 @@ fn write_members(commands: &mut Commands<impl Write>, name: &[u8], key: &[u8], m
     commands.write(&arguments)
 }
 
-/// Returns the argument that precedes a member in ZADD or XADD.
+/// Returns the argument that precedes a member in ZADD or XADD. A score is spelled as in an NDJSON export.
 fn score_or_id(member: &Member) -> Option<String> {
     match member {
-        Member::Scored { score, .. } => Some(score_text(*score)),
+        Member::Scored { score, .. } => match serde_json::Number::from_f64(*score) {
+            Some(finite) => Some(finite.to_string()),
+            None => Some(score.to_string()),
+        },
         Member::Entry { id, .. } => Some(id.map_or_else(|| "*".to_owned(), |id| id.to_string())),
         _ => None,
     }
