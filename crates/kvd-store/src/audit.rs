@@ -41,7 +41,20 @@ impl AuditSubject {
         let name = name.as_ref();
         let shown = &name[..name.len().min(NAME_BYTES_MAX)];
         let ellipsis = if shown.len() < name.len() { "..." } else { "" };
-        AuditSubject(format!("{noun} '{}'{ellipsis}", shown.escape_ascii()).into())
+
+        // Letters of all scripts stay readable, so that an operator can search for the name.
+        let mut text = String::new();
+        for chunk in shown.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                if character.is_alphanumeric() {
+                    text.push(character);
+                } else {
+                    text.extend(character.encode_utf8(&mut [0; 4]).as_bytes().escape_ascii().map(char::from));
+                }
+            }
+            text.extend(chunk.invalid().escape_ascii().map(char::from));
+        }
+        AuditSubject(format!("{noun} '{text}'{ellipsis}").into())
     }
 
     /// Returns a subject for something whose name is in a body or a payload that is invalid, or was rejected unread.
@@ -102,6 +115,9 @@ mod tests {
     fn names_are_escaped() {
         let subject = AuditSubject::named("prefix", b"a' \"\n\x1b\xff\\");
         assert_eq!(subject.to_string(), r#"prefix 'a\' \"\n\x1b\xff\\'"#);
+
+        let subject = AuditSubject::named("prefix", "ключ/\u{202e}");
+        assert_eq!(subject.to_string(), r"prefix 'ключ/\xe2\x80\xae'");
     }
 
     #[test]
