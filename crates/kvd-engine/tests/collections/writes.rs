@@ -151,9 +151,10 @@ fn a_script_conflicts_with_a_concurrent_edit() {
 #[test]
 fn long_commands_leave_the_request_thread() {
     let mut client = Client::new(Config::default());
-    client.fill("rpush q", 100_000);
+    client.fill("rpush q", 9_999);
+    client.fill("rpush long", 100_000);
 
-    for long in [command("lrem q 0 99999"), command("sort q by weight:* limit 0 1"), rename("q", "r")] {
+    for long in [command("lrem long 0 99999"), command("sort q by weight:* limit 0 1"), rename("q", "r")] {
         let results = client.pipeline(&[command("llen q"), long.clone(), command("llen q")]);
         assert!(
             matches!(results[..], [Ok(_), Err(Error::Deferred(Deferral::Work | Deferral::UndeclaredKey))]),
@@ -161,7 +162,7 @@ fn long_commands_leave_the_request_thread() {
         );
         client.execute(&long).unwrap();
     }
-    assert_eq!((client.run("llen q"), client.run("llen r")), ("0".into(), "99999".into()));
+    assert_eq!((client.run("llen q"), client.run("llen r")), ("0".into(), "9999".into()));
 }
 
 #[test]
