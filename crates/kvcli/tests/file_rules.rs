@@ -68,7 +68,7 @@ const FORMATS: [Format; 15] = {
         Format {
             file: "a --format wrangler",
             commands: BOTH,
-            traits: &[Expiry, NoDefaultTtl, Base64, Null],
+            traits: &[Expiry, NoDefaultTtl, Base64],
             write: wrangler,
         },
         Format { file: "etcd.json", commands: &[IMPORT], traits: &[NoDefaultTtl, Base64, Null], write: etcd },

@@ -160,6 +160,8 @@ fn env_files_with_the_extension_of_properties_are_recognized_or_cause_a_warning(
         ("export A=1\nexport A=2\n", "A\t2\n", false),
         ("# comment\nA='x y'\n  export\tB=\"2\"\n", "A\tx y\nB\t2\n", false),
         ("A='C:\\users'\n", "A\tC:\\\\users\n", false),
+        ("A=C:\\users\n", "A\tC:\\\\users\n", false),
+        ("A=^\\d$\n", "A\t^d$\n", true),
         ("A='x y'\n", "A\t'x y'\n", true),
         ("A=1\nB=\"2\"\n", "A\t1\nB\t\"2\"\n", true),
         ("A=1 # one\n", "A\t1 # one\n", true),
@@ -190,7 +192,7 @@ fn an_env_export_with_the_extension_of_properties_causes_a_warning_but_no_questi
     let (_server, user) = start();
     user.ok("kvcli set 'A=two words' && kvcli export --format env -f app.properties");
 
-    let mut terminal = user.on_terminal("exec kvcli import app.properties");
+    let mut terminal = user.typed("kvcli import app.properties");
     terminal.wait_for("--format env");
     assert_eq!(terminal.finish().0.code(), Some(0));
 
@@ -222,7 +224,7 @@ fn consul_values_are_not_stored_as_base64_silently() {
     assert_eq!(take_pairs(&user), "a\ta3Zk\n");
 
     write(&user, "list.json", br#"[{"key":"a","value":"a3Zk\n"}]"#);
-    let mut terminal = user.on_terminal("exec kvcli import list.json");
+    let mut terminal = user.typed("kvcli import list.json");
     terminal.wait_for("--format consul");
     assert_eq!(terminal.finish().0.code(), Some(0));
     assert_eq!(take_pairs(&user), "a\ta3Zk\\n\n");

@@ -207,6 +207,13 @@ impl ListedPair {
     }
 }
 
+/// An item whose value must not be null.
+#[derive(Deserialize)]
+struct TextValue {
+    #[serde(rename = "value")]
+    _value: String,
+}
+
 /// Returns the format of a list, or `None` if it could be in either format.
 fn format_of_list(pairs: &[ListedPair]) -> Option<FileFormat> {
     /// The length above which text is unlikely to be valid base64 by chance, as `true` is.
@@ -242,6 +249,12 @@ fn parse_list(
     note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
 
     let format = format.or_else(|| format_of_list(&pairs));
+    let is_consul = format == Some(FileFormat::Consul) || pairs.iter().any(ListedPair::has_consul_field);
+    if !is_consul && pairs.iter().any(|pair| pair.value.is_empty()) {
+        // Only Consul writes an empty value as null. In other lists, null more likely stands for a missing value.
+        serde_json::from_slice::<Vec<TextValue>>(text).map_err(|error| bad(file, error))?;
+    }
+
     if format.is_none() && pairs.iter().any(|pair| pair.flags.is_none()) {
         // Text with line breaks is too often plain text to justify a question.
         let is_wrapped = pairs.iter().any(|pair| pair.value.contains(LINE_BREAKS));
@@ -286,6 +299,7 @@ mod tests {
     fn invalid_dumps_are_rejected() {
         for (text, expected) in [
             (r#"[{"key":"a"}]"#, "missing field `value`"),
+            (r#"[{"key":"a","value":null}]"#, "invalid type: null"),
             (r#"[{"key":"a","value":"1","ttl":"30s"}]"#, "unknown field `ttl`"),
             (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is not valid base64"),
             (r#"{"header":{},"kvs":[{"value":"YQ=="}]}"#, "missing field `key`"),

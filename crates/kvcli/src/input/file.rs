@@ -120,8 +120,7 @@ pub(super) fn properties(
 
     let text = String::from_utf8_lossy(bytes);
     let has_export = java_properties::has_export_line(&text);
-    let is_valid_env = env_items(file, bytes, &mut Files::default()).is_ok();
-    if !is_valid_env {
+    let Ok(env) = env_items(file, bytes, &mut Files::default()) else {
         if has_export {
             files.warnings.push(format!(
                 "{file} is not a valid .env file, so it is read as in Java, where `export NAME=VALUE` sets the key `export`; \
@@ -129,11 +128,15 @@ pub(super) fn properties(
             ));
         }
         return java_properties::items(file, bytes, options, files);
-    }
+    };
 
     let ambiguous = dotenv::parse(&text).into_iter().flatten().find(|entry| entry.has_quotes_or_comment);
-    let is_invalid_java = || java_properties::items(file, bytes, options, &mut Files::default()).is_err();
-    if has_export || ambiguous.is_some() && is_invalid_java() {
+    // Java's names are typically in lower case, and those of variables are not.
+    let has_variable_names = env.iter().all(|item| !item.set.key.as_bytes().iter().any(u8::is_ascii_lowercase));
+    // A backslash at the end of a line is Java's way to continue it.
+    let has_escape = |item: &Item| item.set.value.iter().rev().skip(1).any(|byte| *byte == b'\\');
+    let java = java_properties::items(file, bytes, options, &mut Files::default());
+    if has_export || java.is_err() && (ambiguous.is_some() || has_variable_names) {
         files.notes.push(format!("{file}: the file has the syntax of a .env file, so it is not read as in Java"));
         return Ok(last_of_each_key(env_items(file, bytes, files)?, &files.tally));
     }
@@ -143,6 +146,11 @@ pub(super) fn properties(
             "{file}:{}: the file is read as in Java, where quotes and a trailing # comment are part of the value; \
              add --format env to remove them, or --format properties to keep them",
             entry.line
+        ));
+    } else if has_variable_names && env.iter().any(has_escape) {
+        files.warnings.push(format!(
+            "{file} is read as in Java, where a backslash starts an escape; add --format env to keep the backslashes, or \
+             --format properties to confirm"
         ));
     }
     java_properties::items(file, bytes, options, files)
