@@ -228,9 +228,9 @@ fn no_read_reports_an_outdated_ttl() {
         ("POST /v1/txn", r#"{"ops":[{"op":"get","key":"k"}]}"#, r#""ttl_ms":"#),
         ("POST /v1/redis/multi-exec", r#"[["GET","k"],["PTTL","k"]]"#, r#""result":"#),
     ] {
-        check(head, &mut || number_after(&ask(server.address(), head, body.as_bytes()).text(), label));
+        check(head, &mut || number_after(ask(server.address(), head, body.as_bytes()).text(), label));
     }
 
     let transaction = begin(server.address(), "read-only");
-    check("an open transaction", &mut || number_after(&transaction.ask("GET /v1/ttl/k", b"").text(), r#""ttl_ms":"#));
+    check("an open transaction", &mut || number_after(transaction.ask("GET /v1/ttl/k", b"").text(), r#""ttl_ms":"#));
 }
