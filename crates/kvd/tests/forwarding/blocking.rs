@@ -51,7 +51,7 @@ fn favor_workers(server: &Server) {
     }
 }
 
-/// What the clients of a test share.
+/// The state that is shared by a test's client threads.
 #[derive(Default)]
 struct Clients {
     is_done: AtomicBool,
