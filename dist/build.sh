@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds kvd or kvcli for a release. The binaries contain no local paths or build times, so the same toolchain and profile produce
-# identical binaries on any machine. Usage: build.sh TARGET static|dynamic kvd|kvcli [COMPILER_FLAG..]
+# identical binaries on any machine. The program in DIRECTORY is replaced only if it has changed. The build is static if the name of
+# DIRECTORY is `static`. Usage: build.sh TARGET DIRECTORY kvd|kvcli [COMPILER_FLAG..]
 set -euo pipefail
 cargo=${CARGO:-cargo}
 
@@ -8,7 +9,7 @@ cargo=${CARGO:-cargo}
 # Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom. Both kinds share one profile, so they
 # need the same code.
 flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "${@:4}")
-if [ "$2" = static ]; then
+if [ "$(basename "$2")" = static ]; then
     flags+=(-Ctarget-feature=+crt-static)
 fi
 # If the standard library's source is installed, rustc embeds its local path, so remap that too.
@@ -22,4 +23,6 @@ export CARGO_ENCODED_RUSTFLAGS
 # Fix the time that C compilers see, in case a library embeds its build time.
 export SOURCE_DATE_EPOCH=0
 # The dependencies of kvd get the same features as in `make build`. Those of kvcli do not get the features that only kvd needs.
-exec "$cargo" build --release --locked --target "$1" -p "$3" -p kvcli --bin "$3"
+# Each build has its own directory, because cargo keeps only the results of the latest flags if these remap paths.
+"$cargo" build --release --locked --target "$1" --target-dir "$2/$3.build" -p "$3" -p kvcli --bin "$3"
+install --compare -m 755 "$2/$3.build/$1/release/$3" "$2"

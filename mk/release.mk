@@ -1,6 +1,6 @@
 # Builds and tests of release artifacts.
 
-.PHONY: profile dist deb image release test-release test-reproducible test-sources release-check uninstall
+.PHONY: always profile dist deb image release test-release test-reproducible test-sources release-check uninstall
 
 # Static binaries run on any Linux. The image is built from their archive. The package has the same files, but its binaries use the
 # system's C library, with its name services and its security updates.
@@ -17,25 +17,35 @@ PROFDATA ?= $(PGO)/kvd.profdata
 # llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
 LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata)),$(call program,llvm-profdata))
 
-# Records the profile with an instrumented kvd. Instrumentation keeps unused functions, and some of those in nix need versioned
-# symbols that the static C library lacks, so this binary is dynamic.
-profile: kvd-bench
+# Each subdirectory has the programs of one kind of build.
+BUILDS := $(TARGET_DIR)/dist-builds
+INSTRUMENTED := $(BUILDS)/instrumented
+
+# Instrumentation keeps unused functions, and some of those in nix need versioned symbols that the static C library lacks, so this
+# binary is dynamic. The recipe always runs, but changes the file only if cargo has built another binary.
+$(INSTRUMENTED)/kvd: always
+	bash dist/build.sh $(TRIPLE) $(INSTRUMENTED) kvd -Cprofile-generate=$(PGO)/counts
+
+# A new profile makes cargo compile everything again, so the profile is recorded only if the server or its training has changed.
+$(PGO)/kvd.profdata: $(INSTRUMENTED)/kvd bench/commands.py bench/training.py $(wildcard bench/workloads/*.py) | kvd-bench
 	$(LLVM_PROFDATA) --version >/dev/null
-	bash dist/build.sh $(TRIPLE) dynamic kvd -Cprofile-generate=$(PGO)/counts
-	rm -rf $(PGO)
+	rm -rf $@ $(PGO)/counts $(PGO)/data
 	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --only commands mixes --rounds 1 \
-		--bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
-	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
-	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
+		--bin-dir $(INSTRUMENTED) --work $(PGO)/data >/dev/null
+	$(PYTHON) bench/training.py --bin-dir $(INSTRUMENTED) --work $(PGO)/data
+	$(LLVM_PROFDATA) merge --output $@.new $(PGO)/counts
+	mv $@.new $@
+
+profile: $(PGO)/kvd.profdata
 
 # Builds static binaries, and packs them with everything that `make install` installs.
 dist: $(if $(filter file,$(origin PROFDATA)),profile)
-	install -D -m 644 $(PROFDATA) $(PGO)/used.profdata
-	bash dist/build.sh $(TRIPLE) static kvd -Cprofile-use=$(PGO)/used.profdata
-	bash dist/build.sh $(TRIPLE) static kvcli
+	install -D --compare -m 644 $(PROFDATA) $(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/static kvd -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/static kvcli
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
 	install -D -m 644 $(PGO)/used.profdata $(PACKED).profdata
-	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(TRIPLE)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
+	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(BUILDS)/static PREFIX=/usr/local DESTDIR=$(PACKED).root
 	mv $(PACKED).root/usr/local $(PACKED)
 	rm -r $(PACKED).root
 	install -D -m 644 -t $(PACKED)/share/doc/kvd README.md CHANGELOG.md LICENSE LICENSE-APACHE LICENSE-MIT kvd.example.toml
@@ -55,9 +65,9 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	rm -r $(PACKED)
 
 deb: has-dh dist
-	bash dist/build.sh $(TRIPLE) dynamic kvd -Cprofile-use=$(PGO)/used.profdata
-	bash dist/build.sh $(TRIPLE) dynamic kvcli
-	bash dist/deb.sh $(PACKED).tar.gz $(TARGET_DIR)/$(TRIPLE)/release
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/dynamic kvd -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/dynamic kvcli
+	bash dist/deb.sh $(PACKED).tar.gz $(BUILDS)/dynamic
 
 image: has-podman dist
 	bash dist/image.sh $(PACKED).tar.gz
@@ -77,7 +87,7 @@ test-reproducible: release ## Rebuild the last commit in another directory and c
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh
 
-release-check: ## Run CI in a fresh clone and the long tests, then build and test the release; resumes, or runs only STAGES=NAME; needs root
+release-check: ## Run CI in a fresh clone and the long tests, then build and test the release; skips the stages that have passed, or runs only STAGES=NAME; needs root
 	MAKEFLAGS= CARGO_TARGET_DIR=$(TARGET_DIR) bash dist/release-check.sh $(STAGES)
 
 uninstall: ## Remove what `make install` installed
