@@ -29,7 +29,7 @@ pub(crate) enum Command {
     Journal(JournalOptions),
     /// Send load to a running server, and print the results as JSON
     Load(LoadOptions),
-    /// Start a minimal epoll server that serves GETs over HTTP and RESP, as a baseline for `load`
+    /// Start a server that answers the GETs of `load` over HTTP and RESP without parsing them, as a baseline
     Floor(FloorOptions),
     /// Regenerate the report from the raw data
     Report(Paths),

@@ -1,16 +1,13 @@
-//! `kvd-bench floor` is a minimal single-threaded GET server for HTTP and RESP, with fixed headers and almost no
-//! validation.
+//! `kvd-bench floor` is a single-threaded GET server for HTTP and RESP that has no parser and no store. It copies the
+//! key's digits from a fixed position in the request into a fixed response.
 //!
-//! It gives a lower bound on the cost of an unpipelined GET. With pipelining, a real store can be faster by overlapping
-//! cache misses.
+//! Its cost is that of the system calls alone, for a server that reads and writes each socket with its own call.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use anyhow::Context;
-use hashbrown::HashMap;
 use memchr::memmem;
-use rapidhash::fast::RandomState;
 use rustix::event::epoll;
 
 use crate::args::FloorOptions;
@@ -27,7 +24,8 @@ struct Protocol {
     end: &'static [u8],
     /// Response bytes before the value.
     head: String,
-    tail: &'static [u8],
+    /// Response bytes after the digits with which the value begins.
+    tail: String,
 }
 
 struct Connection {
@@ -40,11 +38,9 @@ struct Connection {
     out: Vec<u8>,
 }
 
-type Values = HashMap<Vec<u8>, Vec<u8>, RandomState>;
-
 /// Serves requests until the process is killed.
 pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
-    let values: Values = (0..options.keys as u32).map(|index| pair(index, options.value_bytes)).collect();
+    let first_missing = digits(options.keys as u32);
     let protocols = protocols(options.value_bytes);
     let listen = |_| TcpListener::bind("127.0.0.1:0").context("cannot bind a port");
     let listeners = (0..protocols.len()).map(listen).collect::<anyhow::Result<Vec<_>>>()?;
@@ -79,7 +75,7 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
 
             let slot = &mut connections[id - listeners.len()];
             if let Some(connection) = slot
-                && !connection.serve(&values, &protocols[connection.protocol_index], &mut buffer)
+                && !connection.serve(&first_missing, &protocols[connection.protocol_index], &mut buffer)
             {
                 *slot = None;
             }
@@ -95,29 +91,22 @@ fn protocols(value_bytes: usize) -> [Protocol; 2] {
          cross-origin-resource-policy: same-origin\r\ncache-control: no-cache\r\ncontent-length: {value_bytes}\r\n\
          date: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n"
     );
+    let padding = "v".repeat(value_bytes.saturating_sub(DIGITS));
     [
-        Protocol { prefix: b"GET /v1/keys/", end: b"\r\n\r\n", head, tail: b"" },
+        Protocol { prefix: b"GET /v1/keys/", end: b"\r\n\r\n", head, tail: padding.clone() },
         Protocol {
             prefix: b"*2\r\n$3\r\nGET\r\n$16\r\n",
             end: b"\r\n",
             head: format!("${value_bytes}\r\n"),
-            tail: b"\r\n",
+            tail: format!("{padding}\r\n"),
         },
     ]
 }
 
-/// Returns the key and value that the load generator expects for an index.
-fn pair(index: u32, value_bytes: usize) -> (Vec<u8>, Vec<u8>) {
-    let digits = digits(index);
-    let mut value = digits.to_vec();
-    value.resize(value_bytes.max(DIGITS), b'v');
-    ([KEY_PREFIX.as_bytes(), &digits].concat(), value)
-}
-
 impl Connection {
     /// Serves pending requests. Returns false if the connection must close, including after any request other than a
-    /// GET of an existing key.
-    fn serve(&mut self, values: &Values, protocol: &Protocol, buffer: &mut [u8]) -> bool {
+    /// GET of a key whose digits are below `first_missing`.
+    fn serve(&mut self, first_missing: &[u8], protocol: &Protocol, buffer: &mut [u8]) -> bool {
         let key_at = protocol.prefix.len();
         loop {
             let partial = self.partial.len();
@@ -133,11 +122,14 @@ impl Connection {
             while let Some((start, rest)) = requests.split_at_checked(key_at + KEY_BYTES)
                 && let Some(end) = memmem::find(rest, protocol.end)
             {
-                let value = start.strip_prefix(protocol.prefix).and_then(|key| values.get(key));
-                let Some(value) = value else { return false };
+                let key_digits = &start[key_at + KEY_PREFIX.len()..];
+                if !start.starts_with(protocol.prefix) || key_digits >= first_missing {
+                    return false;
+                }
+
                 self.out.extend_from_slice(protocol.head.as_bytes());
-                self.out.extend_from_slice(value);
-                self.out.extend_from_slice(protocol.tail);
+                self.out.extend_from_slice(key_digits);
+                self.out.extend_from_slice(protocol.tail.as_bytes());
                 requests = &rest[end + protocol.end.len()..];
             }
 
