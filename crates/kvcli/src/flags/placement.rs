@@ -31,7 +31,7 @@ impl Doubt {
 
 /// Options that the warnings about misplaced options omit. Scripts for earlier releases pass these words as data, and a warning
 /// can lead to a question.
-const UNREPORTED_OPTIONS: [&str; 3] = ["key-format", "mark-end", "stdin-as"];
+const UNREPORTED_OPTIONS: [&str; 4] = ["all-members", "key-format", "mark-end", "stdin-as"];
 
 /// Lets keys and prefixes start with a dash if the line has `--key-format`. On other lines, such a word more likely follows an
 /// empty variable, as in `--prefix $EMPTY --yes`.

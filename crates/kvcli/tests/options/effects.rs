@@ -94,6 +94,8 @@ fn an_option_after_a_redis_command_is_data_with_a_warning() {
     }
 
     assert_eq!(user.ok("kvcli redis rpush words - -0 -1 -inf -other --other"), "6\n");
+    // These words were not options in 0.5.0, so its scripts and users can pass them as data.
+    assert_eq!(user.ok("kvcli redis rpush newer --all-members --key-format --mark-end --stdin-as -X"), "5\n");
     assert!(user.ok("echo 'redis del k --db 1' | kvcli shell").contains("warning: `--db`"));
 }
 
