@@ -196,6 +196,8 @@ pub enum Fault {
     IgnoreMoved,
     /// Undoing an aborted commit skips one slot.
     UndoForgetsSlot,
+    /// An aborted large delete leaves its version nodes in the index.
+    LargeDeleteNotUndone,
     /// Memory is freed one epoch early.
     FreedEarly,
     /// A bucket is marked as moved before its keys are in the next table.

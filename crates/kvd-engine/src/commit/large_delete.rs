@@ -8,6 +8,7 @@
 //! - The deleted records are pruned after the buckets are unlocked, as if a reader had needed them. The worker can then unpin
 //!   between groups of keys, and so frees each group's garbage before it retires the next.
 
+use kvd_failpoints::failpoint;
 use kvd_journal::BatchSize;
 use kvd_types::{Database, Effect, Error, Key, Reason};
 
@@ -184,6 +185,7 @@ fn try_commit(
         drop(seq);
         worker.lane.discard();
         for bucket in &buckets {
+            failpoint!(LargeDeleteNotUndone, break);
             bucket.each_installed(index, &guard, |target, key| target.undo(key, &guard, &mut worker.trash));
         }
         worker.trash.retire(commit.as_garbage());

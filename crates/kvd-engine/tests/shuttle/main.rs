@@ -19,6 +19,7 @@ mod databases;
 mod durable;
 mod eviction;
 mod history;
+mod large_delete;
 mod last_attempts;
 mod order;
 mod ordered;
