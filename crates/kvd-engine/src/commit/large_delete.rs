@@ -180,17 +180,14 @@ fn try_commit(
         space.encode_each(&mut worker.lane, &mut worker.encode_buffer, time_ms, &mut effects, &worker.mark);
     }
 
-    let mut seq = store.sequencer.enter();
-    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer, worker.number) {
-        drop(seq);
+    let mut seq = preconditions.enter(&delta, &worker.writer, worker.number).inspect_err(|_| {
         worker.lane.discard();
         for bucket in &buckets {
             failpoint!(LargeDeleteNotUndone, break);
             bucket.each_installed(index, &guard, |target, key| target.undo(key, &guard, &mut worker.trash));
         }
         worker.trash.retire(commit.as_garbage());
-        return Err(abort);
-    }
+    })?;
     let revision = seq.commit(&delta, is_queued.then_some(&mut worker.lane), |revision| commit.store(revision));
     seq.read_points(&mut worker.points);
 

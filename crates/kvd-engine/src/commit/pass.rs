@@ -279,13 +279,10 @@ impl<'g, 'k> Pass<'g, 'k> {
         worker_number: usize,
         trash: &mut Trash,
     ) -> Result<SequencerGuard<'g>, CommitAbort> {
-        let mut seq = self.store.sequencer.enter();
-        if let Err(abort) = self.preconditions.check(&mut seq, &self.delta, writer, worker_number) {
-            drop(seq);
+        self.preconditions.enter(&self.delta, writer, worker_number).map_err(|abort| {
             self.undo(trash);
-            return Err(if self.has_several_commands { CommitAbort::Retry } else { abort });
-        }
-        Ok(seq)
+            if self.has_several_commands { CommitAbort::Retry } else { abort }
+        })
     }
 
     #[cold]

@@ -109,18 +109,20 @@ impl<'a> CommitPreconditions<'a> {
         if self.roots.are_newest(self.guard) { Ok(committed) } else { Err(CommitAbort::Retry) }
     }
 
-    /// Checks, under the sequencer lock, that the commit's assumptions still hold.
-    pub(super) fn check(
+    /// Enters the sequencer, and checks that the commit's assumptions still hold. The caller then publishes the commit with the
+    /// returned guard. After an error the sequencer lock is released, and the caller must undo its changes.
+    #[inline(always)]
+    pub(super) fn enter(
         &self,
-        seq: &mut SequencerGuard<'_>,
         delta: &Delta,
         writer: &Writer,
         worker_number: usize,
-    ) -> Result<(), CommitAbort> {
+    ) -> Result<SequencerGuard<'a>, CommitAbort> {
+        let mut seq = self.store.sequencer.enter();
         self.store.check_writable()?;
         seq.check_role(self.is_applied)?;
         if !self.is_applied {
-            writer.check(seq)?;
+            writer.check(&seq)?;
         }
 
         if seq.excludes(worker_number) {
@@ -147,6 +149,6 @@ impl<'a> CommitPreconditions<'a> {
         if self.has_durations {
             seq.note_duration();
         }
-        Ok(())
+        Ok(seq)
     }
 }

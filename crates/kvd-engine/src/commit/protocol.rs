@@ -328,17 +328,14 @@ fn try_many<'c>(
     };
 
     preconditions.earliest_expiry = current.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
-    let mut seq = store.sequencer.enter();
-    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer, worker.number) {
-        drop(seq);
+    let mut seq = preconditions.enter(&delta, &worker.writer, worker.number).inspect_err(|_| {
         worker.lane.discard();
         failpoint!(UndoForgetsSlot, changed.remove(0));
         for (at, _) in &changed {
             target_of(*at).undo(hashed[*at], &guard, &mut worker.trash);
         }
         worker.trash.retire(commit.as_garbage());
-        return Err(abort);
-    }
+    })?;
 
     if failpoint!(CommitKeyByKey) {
         for (at, _) in &changed {
