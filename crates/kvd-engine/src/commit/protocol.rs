@@ -24,7 +24,7 @@
 use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_platform::prefetch;
-use kvd_types::{Database, Error, Expiry, Key};
+use kvd_types::{Database, Error, Expiry, Key, Revision};
 
 use crate::command::current::{Current, EarliestExpiry, Located};
 use crate::command::moment::Moment;
@@ -36,10 +36,15 @@ use crate::commit::pass::{self, Pass};
 use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
+use crate::commit::queue::LaneWriter;
+use crate::commit::sequencer::Writer;
 use crate::durability::space::Space;
-use crate::index::{Commit, Hashed, HomeBucket, PREFETCH_DISTANCE, Target, prefetch_ahead};
+use crate::index::{
+    Commit, CompactTarget, Hashed, HomeBucket, Index, PREFETCH_DISTANCE, ReadPoints, Target, prefetch_ahead,
+};
 use crate::large_commit;
-use crate::memory::reclaim::Guard;
+use crate::memory::access_log::AccessLog;
+use crate::memory::reclaim::{Guard, Trash};
 use crate::request_thread;
 use crate::stats::Delta;
 use crate::store::{EngineState, Worker};
@@ -219,7 +224,8 @@ pub(super) fn attempt(
     }
 }
 
-/// Sets `is_counted` if the commit has added or removed keys, so that segments may need resizing.
+/// Makes one attempt at a multi-key commit. Sets `is_counted` if the commit has added or removed keys, so that segments may need
+/// resizing.
 fn try_many<'c>(
     store: &EngineState,
     worker: &mut Worker,
@@ -231,73 +237,23 @@ fn try_many<'c>(
 ) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
     let (roots, buckets, bucket_of) = lock_many(store, keys, hashed, &guard)?;
-    let index_of = |at: usize| store.index_of(keys[at].database());
-
-    let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
+    let preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
     let now = preconditions.now;
     let is_queued = preconditions.is_queued;
-    let prefetch_after = |at: usize| {
-        if keys.len() > CACHED_KEYS_MAX {
-            prefetch_ahead(&buckets, &bucket_of[at..], &hashed[at..], &guard);
-            if let Some(later) = keys.get(at + PREFETCH_DISTANCE) {
-                prefetch(std::ptr::from_ref(*later).cast());
-                prefetch(hashed[at + PREFETCH_DISTANCE].key().as_ptr());
-            }
-        }
-    };
-    let find = |at: usize| {
-        prefetch_after(at);
-        let located = Located::find(index_of(at), &buckets[bucket_of[at]], hashed[at], now, &guard);
-        (located.current, located.target.map(Target::compact))
-    };
-    let (mut current, mut targets): (Vec<_>, Vec<_>) = (0..keys.len()).map(find).unzip();
-    let mutations = decide(&current, store.moment(now))?;
+    let mut locked = LockedKeys::look_up(store, keys, hashed, buckets, bucket_of, preconditions, &guard);
+
+    let mutations = decide(&locked.current, store.moment(now))?;
     if mutations.is_empty() {
-        return preconditions.finish_without_changes();
+        return locked.preconditions.finish_without_changes();
     }
+    locked.reserve(&mutations);
 
-    // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
-    if targets.iter().any(Option::is_none) {
-        let mut new_keys = vec![0; buckets.len()];
-        for (at, _) in mutations.iter().filter(|(at, _)| targets[*at].is_none()) {
-            new_keys[bucket_of[*at]] += 1;
-        }
-        for (bucket, new_keys) in buckets.iter().zip(&new_keys) {
-            failpoint!(SlotsReservedPerKey, break);
-            bucket.reserve(*new_keys, &guard);
-        }
-        for at in 0..keys.len() {
-            if targets[at].is_some() && new_keys[bucket_of[at]] > 0 {
-                (current[at], targets[at]) = find(at);
-            }
-        }
-    }
-
-    // Install a version node for each key. Readers ignore the nodes until `commit` has a revision.
+    // Install a version node for each key, and encode its effect. Readers ignore the nodes until `commit` has a revision.
     let commit = Commit::new();
     let time_ms = store.version_time(now, worker.applied_time_ms);
-    let mut delta = Delta::default();
     let mut whole_strings = Vec::new();
-    let mut changed: Vec<(usize, Option<Expiry>)> = Vec::with_capacity(mutations.len());
     let mut install = |(at, mutation): (usize, Mutation<'c>)| {
-        prefetch_after(at);
-        let change = mutation.change(keys[at].as_bytes(), time_ms);
-        let expiry = mutation.sweep_time(now);
-        preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
-        current[at].record_access(&change, hashed[at], &mut worker.access_log);
-        current[at].count(&change, delta.of(keys[at].database()));
-
-        // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
-        let bucket = &buckets[bucket_of[at]];
-        failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(targets[at].is_none()), &guard));
-        let target = match targets[at] {
-            Some(target) => bucket.expand(index_of(at), hashed[at], target),
-            None => bucket.vacant(index_of(at), hashed[at], &guard),
-        };
-        targets[at] = Some(target.compact());
-        target.install(change, Some(commit));
-        changed.push((at, expiry));
-
+        locked.install(at, &mutation, commit, time_ms, &mut worker.access_log);
         if !is_queued || faulty_steps::is_forgotten(&mutation) {
             return None;
         }
@@ -322,50 +278,227 @@ fn try_many<'c>(
             space.encode(&mut worker.lane, &mut worker.encode_buffer, time_ms, &effects, &whole_strings, &worker.mark);
         }
     }
-    let target_of = |at: usize| {
-        let target = targets[at].expect("a changed key has a slot");
-        buckets[bucket_of[at]].expand(index_of(at), hashed[at], target)
-    };
 
-    preconditions.earliest_expiry = current.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
-    let mut seq = preconditions.enter(&delta, &worker.writer, worker.number).inspect_err(|_| {
-        worker.lane.discard();
-        failpoint!(UndoForgetsSlot, changed.remove(0));
-        for (at, _) in &changed {
-            target_of(*at).undo(hashed[*at], &guard, &mut worker.trash);
-        }
-        worker.trash.retire(commit.as_garbage());
-    })?;
+    let revision = locked.publish(
+        commit,
+        &worker.writer,
+        worker.number,
+        &mut worker.lane,
+        &mut worker.points,
+        &mut worker.trash,
+    )?;
+    *is_counted |= locked.prune(revision, worker.number, &worker.points, &mut worker.trash);
 
-    if failpoint!(CommitKeyByKey) {
-        for (at, _) in &changed {
-            seq.commit(&Delta::default(), None, |revision| target_of(*at).set_revision(revision, &guard));
-            drop(seq);
-            seq = store.sequencer.enter();
-        }
-    }
-    let revision = seq.commit(&delta, is_queued.then_some(&mut worker.lane), |revision| commit.store(revision));
-    seq.read_points(&mut worker.points);
-
-    // Pruning retires a version node and a record for each key.
-    drop(current);
-    worker.trash.reserve(2 * changed.len() + 1);
-    for group in changed.chunks(PRUNED_KEYS) {
-        for (at, _) in group {
-            prefetch_after(*at);
-            let target = target_of(*at);
-            let index = index_of(*at);
-            target.set_revision(revision, &guard);
-            prune_targets(store, index.database, worker.number, [&target], &worker.points, &guard, &mut worker.trash);
-        }
-        for (at, expiry) in group {
-            *is_counted |= target_of(*at).account(index_of(*at), hashed[*at], *expiry, &guard);
-        }
-    }
-
-    drop(buckets);
+    let changed = locked.changed.len();
+    drop(locked);
     worker.trash.retire(commit.as_garbage());
-    Ok(Committed { revision, changed: changed.len() })
+    Ok(Committed { revision, changed })
+}
+
+/// The state of one attempt at a multi-key commit. Dropping it unlocks the keys. A parameter `at` is a position in `keys`.
+struct LockedKeys<'g> {
+    store: &'g EngineState,
+    keys: &'g [&'g Key<'g>],
+    hashed: &'g [Hashed<'g>],
+    guard: &'g Guard<'g>,
+    buckets: Vec<HomeBucket<'g>>,
+    /// The position in `buckets` of each key's bucket.
+    bucket_of: Vec<usize>,
+    preconditions: CommitPreconditions<'g>,
+    current: Vec<Current<'g>>,
+    /// The slot of each key. A new key has none until its version node is installed.
+    targets: Vec<Option<CompactTarget<'g>>>,
+    /// The position and the sweep time of each key that has a version node.
+    changed: Vec<(usize, Option<Expiry>)>,
+    delta: Delta,
+}
+
+impl<'g> LockedKeys<'g> {
+    /// Finds the state and the slot of each key in its locked bucket.
+    #[inline]
+    fn look_up(
+        store: &'g EngineState,
+        keys: &'g [&'g Key<'g>],
+        hashed: &'g [Hashed<'g>],
+        buckets: Vec<HomeBucket<'g>>,
+        bucket_of: Vec<usize>,
+        preconditions: CommitPreconditions<'g>,
+        guard: &'g Guard<'g>,
+    ) -> Self {
+        let mut locked = LockedKeys {
+            store,
+            keys,
+            hashed,
+            guard,
+            buckets,
+            bucket_of,
+            preconditions,
+            current: Vec::new(),
+            targets: Vec::new(),
+            changed: Vec::new(),
+            delta: Delta::default(),
+        };
+        (locked.current, locked.targets) = (0..keys.len()).map(|at| locked.find(at)).unzip();
+        locked
+    }
+
+    /// Reserves the slots of all new keys at once. That can move entries, so it looks up the other keys of those buckets again.
+    #[inline]
+    fn reserve(&mut self, mutations: &Mutations<'_>) {
+        self.changed = Vec::with_capacity(mutations.len());
+        if self.targets.iter().all(Option::is_some) {
+            return;
+        }
+
+        let mut new_keys = vec![0; self.buckets.len()];
+        for (at, _) in mutations.iter().filter(|(at, _)| self.targets[*at].is_none()) {
+            new_keys[self.bucket_of[*at]] += 1;
+        }
+        for (bucket, new_keys) in self.buckets.iter().zip(&new_keys) {
+            failpoint!(SlotsReservedPerKey, break);
+            bucket.reserve(*new_keys, self.guard);
+        }
+
+        for at in 0..self.keys.len() {
+            if self.targets[at].is_some() && new_keys[self.bucket_of[at]] > 0 {
+                (self.current[at], self.targets[at]) = self.find(at);
+            }
+        }
+    }
+
+    /// Builds the record of one mutation, and installs it in a version node of `commit`.
+    #[inline(always)]
+    fn install(
+        &mut self,
+        at: usize,
+        mutation: &Mutation<'_>,
+        commit: &Commit,
+        time_ms: Option<u64>,
+        access_log: &mut AccessLog,
+    ) {
+        self.prefetch_after(at);
+        let key = self.keys[at];
+        let hashed = self.hashed[at];
+        let change = mutation.change(key.as_bytes(), time_ms);
+        let sweep_time = mutation.sweep_time(self.preconditions.now);
+        self.preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
+        self.current[at].record_access(&change, hashed, access_log);
+        self.current[at].count(&change, self.delta.of(key.database()));
+
+        // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
+        let bucket = self.bucket(at);
+        failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(self.targets[at].is_none()), self.guard));
+        let target = match self.targets[at] {
+            Some(target) => bucket.expand(self.index(at), hashed, target),
+            None => bucket.vacant(self.index(at), hashed, self.guard),
+        };
+        self.targets[at] = Some(target.compact());
+        target.install(change, Some(commit));
+        self.changed.push((at, sweep_time));
+    }
+
+    /// Gives `commit` its revision under the sequencer lock, and copies the read points. If a precondition fails, it removes the
+    /// version nodes instead.
+    #[inline]
+    fn publish(
+        &mut self,
+        commit: &'static Commit,
+        writer: &Writer,
+        worker_number: usize,
+        lane: &mut LaneWriter,
+        points: &mut ReadPoints,
+        trash: &mut Trash,
+    ) -> Result<Revision, CommitAbort> {
+        let expiries = self.current.iter().map(Current::expiry);
+        self.preconditions.earliest_expiry = expiries.fold(EarliestExpiry::NEVER, EarliestExpiry::or);
+
+        let mut seq = self.preconditions.enter(&self.delta, writer, worker_number).inspect_err(|_| {
+            lane.discard();
+            failpoint!(UndoForgetsSlot, self.changed.remove(0));
+            for (at, _) in &self.changed {
+                self.target(*at).undo(self.hashed[*at], self.guard, trash);
+            }
+            trash.retire(commit.as_garbage());
+        })?;
+
+        if failpoint!(CommitKeyByKey) {
+            for (at, _) in &self.changed {
+                seq.commit(&Delta::default(), None, |revision| self.target(*at).set_revision(revision, self.guard));
+                drop(seq);
+                seq = self.store.sequencer.enter();
+            }
+        }
+        let lane = self.preconditions.is_queued.then_some(lane);
+        let revision = seq.commit(&self.delta, lane, |revision| commit.store(revision));
+        seq.read_points(points);
+        Ok(revision)
+    }
+
+    /// Prunes the old versions of the changed keys. Returns whether the commit has added or removed keys.
+    #[inline]
+    fn prune(&mut self, revision: Revision, worker_number: usize, points: &ReadPoints, trash: &mut Trash) -> bool {
+        // Pruning retires a version node and a record for each key. Free `current` first, to lower the peak of memory use.
+        self.current = Vec::new();
+        trash.reserve(2 * self.changed.len() + 1);
+
+        let mut is_counted = false;
+        for group in self.changed.chunks(PRUNED_KEYS) {
+            for (at, _) in group {
+                self.prefetch_after(*at);
+                let target = self.target(*at);
+                target.set_revision(revision, self.guard);
+                prune_targets(
+                    self.store,
+                    self.index(*at).database,
+                    worker_number,
+                    [&target],
+                    points,
+                    self.guard,
+                    trash,
+                );
+            }
+            for (at, sweep_time) in group {
+                is_counted |= self.target(*at).account(self.index(*at), self.hashed[*at], *sweep_time, self.guard);
+            }
+        }
+        is_counted
+    }
+
+    #[inline(always)]
+    fn find(&self, at: usize) -> (Current<'g>, Option<CompactTarget<'g>>) {
+        self.prefetch_after(at);
+        let located =
+            Located::find(self.index(at), self.bucket(at), self.hashed[at], self.preconditions.now, self.guard);
+        (located.current, located.target.map(Target::compact))
+    }
+
+    #[inline(always)]
+    fn index(&self, at: usize) -> &'g Index {
+        self.store.index_of(self.keys[at].database())
+    }
+
+    #[inline(always)]
+    fn bucket(&self, at: usize) -> &HomeBucket<'g> {
+        &self.buckets[self.bucket_of[at]]
+    }
+
+    #[inline(always)]
+    fn target(&self, at: usize) -> Target<'g> {
+        let target = self.targets[at].expect("a changed key has a slot");
+        self.bucket(at).expand(self.index(at), self.hashed[at], target)
+    }
+
+    /// Prefetches the keys that follow `at`, if the commit is too large for the CPU cache.
+    #[inline(always)]
+    fn prefetch_after(&self, at: usize) {
+        if self.keys.len() > CACHED_KEYS_MAX {
+            prefetch_ahead(&self.buckets, &self.bucket_of[at..], &self.hashed[at..], self.guard);
+            if let Some(later) = self.keys.get(at + PREFETCH_DISTANCE) {
+                prefetch(std::ptr::from_ref(*later).cast());
+                prefetch(self.hashed[at + PREFETCH_DISTANCE].key().as_ptr());
+            }
+        }
+    }
 }
 
 /// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.
