@@ -16,6 +16,7 @@ use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
+use crate::commit::faulty_steps;
 use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
@@ -386,17 +387,12 @@ fn commit(
     keys: &KeyMap<TrackedKey>,
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
-    let is_locked = |tracked: &TrackedKey| tracked.write.is_some() || !failpoint!(ReadSetUnlocked);
-    // Injected bug: validate read-only keys before taking the locks.
-    for (key, tracked) in keys.iter().filter(|(_, tracked)| !is_locked(tracked)) {
-        let entry = read::read_unlocked(store, worker, key);
-        if tracked.read.as_ref().is_some_and(|read| !condition::holds(read, entry.as_ref(), store.epoch)) {
-            return Err(Error::Conflict { keys: vec![key.borrow().into_owned()] });
-        }
+    let (mut names, mut tracked): (Vec<&Key<'_>>, Vec<&TrackedKey>) = keys.iter().unzip();
+    if failpoint!(ReadSetUnlocked) {
+        let read_only = |tracked: &TrackedKey| tracked.read.clone().filter(|_| tracked.write.is_none());
+        (names, tracked) = faulty_steps::validate_before_locking(store, worker, keys.iter(), read_only)?;
     }
 
-    let (names, tracked): (Vec<&Key<'_>>, Vec<&TrackedKey>) =
-        keys.iter().filter(|(_, tracked)| is_locked(tracked)).unzip();
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, tracked)| {
         tracked.write.as_ref().map_or(demand, |write| write.add_demand(demand, key))
     });
