@@ -2,7 +2,7 @@
 //! present at its revision on every member, and a linearizable read must see all writes acknowledged before it. The members
 //! are far enough apart for their batches to overlap.
 
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use futures_util::future::join_all;
 use kvd_cluster::{Cluster, Halt};
 use kvd_failpoints::{Fault, inject_in_process};
 use kvd_testkit::collections::random_edits;
-use kvd_types::{Command, Condition, Key, Kind, Reply, Revision, Set, Ttl};
+use kvd_types::{Command, Condition, Error, Key, Kind, Reply, Revision, Set, Ttl};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Builder;
 use tokio::sync::RwLock;
 
-use crate::members::group::{Group, SHORT_ELECTION, commit, key, overlaps, read, read_at, write};
+use crate::members::group::{Group, LONG_ELECTION, SHORT_ELECTION, commit, key, overlaps, read, read_at, write};
 use crate::members::network::Network;
-use crate::members::time::pass;
+use crate::members::time::{pass, until};
 
 /// Injected bugs affect the whole process, so a test that injects one locks this exclusively, and all other tests take
 /// a read lock.
@@ -357,7 +357,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     group.network.heal();
     clients.end();
     for task in tasks {
-        task.await.map_err(|error| format!("a client failed: {error}"))?;
+        task.await.expect("a client must not panic");
     }
     clients.check_reads()?;
 
@@ -420,59 +420,91 @@ async fn acknowledged_writes_survive_random_faults() {
     assert!(acknowledged > 0 && overlapping > 0);
 }
 
-/// How a run must fail to count as detecting an injected bug.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Symptom {
-    /// A check finds a wrong value, or a member halts. A timeout does not count, because a slow machine can cause it too.
-    Violation,
-    /// Any failure, including a panic or a timeout. This is for a bug that makes requests hang.
-    AnyFailure,
-}
-
-/// Asserts that some run detects the injected bug.
-fn is_caught(bug: Fault, symptom: Symptom) {
+/// Runs a test that injects a bug, and removes the bug afterwards. The test need not stop its members.
+fn run_alone(test: impl Future<Output = ()>) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
-    let is_found = runtime.block_on(async {
+    let outcome = runtime.block_on(async {
         let _alone = INJECTION_LOCK.write().await;
-        inject_in_process(Some(bug));
-
-        let mut is_found = false;
-        for seed in 0..30 {
-            // A run that hangs shows no violation, so it is abandoned early. The limit grows, to suit a slow machine.
-            let limit = match symptom {
-                Symptom::Violation => RUN_MAX.min(RUN_LIMIT_STEP * (seed as u32 + 1)),
-                Symptom::AnyFailure => RUN_MAX,
-            };
-
-            let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed)).catch_unwind()).await;
-            is_found = match run {
-                Ok(Ok(result)) => result.is_err(),
-                Ok(Err(_)) | Err(_) => symptom == Symptom::AnyFailure,
-            };
-            if is_found {
-                break;
-            }
-        }
+        let outcome = AssertUnwindSafe(test).catch_unwind().await;
         inject_in_process(None);
-        is_found
+        outcome
     });
 
     // With a bug injected, a member's threads may block forever.
     runtime.shutdown_background();
-    assert!(is_found, "{bug:?} was not detected");
+    if let Err(panic) = outcome {
+        resume_unwind(panic);
+    }
+}
+
+/// Asserts that some run detects the injected bug, because a check finds a wrong value or a member halts. A timeout or a panic is
+/// no detection, because a slow machine can cause it too.
+#[expect(clippy::print_stdout, reason = "reports which check has detected the bug")]
+async fn assert_detected(bug: Fault) {
+    inject_in_process(Some(bug));
+    for seed in 0..30 {
+        // A run that hangs shows no violation, so it is abandoned early. The limit grows, to suit a slow machine.
+        let limit = RUN_MAX.min(RUN_LIMIT_STEP * (seed as u32 + 1));
+        let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed)).catch_unwind()).await;
+        if let Ok(Ok(Err(violation))) = run {
+            println!("{bug:?} was detected with seed {seed}: {violation}");
+            return;
+        }
+    }
+    panic!("{bug:?} was not detected");
 }
 
 #[test]
 fn detects_acknowledgement_before_quorum() {
-    is_caught(Fault::VisibleBeforeQuorum, Symptom::Violation);
+    run_alone(assert_detected(Fault::VisibleBeforeQuorum));
 }
 
 #[test]
 fn detects_read_without_leadership_confirmation() {
-    is_caught(Fault::ReadUnconfirmed, Symptom::Violation);
+    run_alone(assert_detected(Fault::ReadUnconfirmed));
+}
+
+/// The state of a write on a leader that has stepped down without replicating it.
+#[derive(Debug, PartialEq)]
+struct UncommittedWrite {
+    /// The number of commits that the store has beyond its visible revision.
+    kept_commits: u64,
+    /// The response to the write, or `None` if its client still waits.
+    response: Option<Result<(), Error>>,
+}
+
+/// Isolates the leader, writes to it, and waits until it has stepped down. Panics if a wait times out.
+async fn write_to_isolated_leader(bug: Option<Fault>) -> UncommittedWrite {
+    let mut group = Group::of_three(1, LONG_ELECTION).await;
+    let leader = group.working_leader().await;
+    let member = &group.running[&leader];
+
+    inject_in_process(bug);
+    for other in group.running.keys().filter(|other| **other != leader) {
+        group.network.cut(leader, *other);
+        group.network.cut(*other, leader);
+    }
+
+    let mut worker = member.engine.worker();
+    member.engine.execute(&mut worker, &Command::Set(Set::new(key("uncommitted"), "1"))).unwrap();
+
+    until("the leader to step down", async || (!member.cluster.is_leader()).then_some(())).await;
+    // The leader steps down and discards its writes under one lock, for which this call waits.
+    member.cluster.applied();
+
+    UncommittedWrite {
+        kept_commits: member.engine.last().0 - member.engine.revision().0,
+        response: member.engine.reached(worker.position()).now_or_never(),
+    }
 }
 
 #[test]
 fn detects_uncommitted_writes_that_are_not_discarded() {
-    is_caught(Fault::UncommittedKept, Symptom::AnyFailure);
+    run_alone(async {
+        let discarded = UncommittedWrite { kept_commits: 0, response: Some(Err(Error::OutcomeUnknown)) };
+        assert_eq!(write_to_isolated_leader(None).await, discarded);
+
+        let kept = UncommittedWrite { kept_commits: 1, response: None };
+        assert_eq!(write_to_isolated_leader(Some(Fault::UncommittedKept)).await, kept);
+    });
 }
