@@ -96,7 +96,8 @@
 //!
 //! **Clear.** A clear is a commit on the index *root*, which versions the entire table as a node versions one key. A
 //! new root is installed and gets its revision in SEQ. Reads resolve the root first. Every commit checks in SEQ that
-//! its root is still the newest, and retries otherwise (see `index/root`).
+//! its root is still the newest, and retries otherwise (see `index/root`). A write that finds a new root first waits
+//! until the clear has left SEQ, so that even a write that changes nothing reports the clear's revision.
 //!
 //! **Databases.** Each of the 16 databases has its own index and root. They share the sequencer, the journal and the
 //! memory limit. A commit locks databases in ascending order and checks each root. A clear of several databases gives

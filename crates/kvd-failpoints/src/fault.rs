@@ -206,6 +206,8 @@ pub enum Fault {
     RootNotChecked,
     /// A commit to several databases checks only the first root.
     OtherRootsNotChecked,
+    /// A write that finds the root of a clear does not wait until that clear has advanced LAST.
+    ClearNotAwaited,
     /// A clear skips a database that gets its first key during the clear.
     NewDatabaseNotCleared,
     /// A reader treats the keys of a moved bucket as absent.

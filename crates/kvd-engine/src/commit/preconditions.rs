@@ -73,6 +73,15 @@ pub(super) struct CommitPreconditions<'a> {
     is_applied: bool,
 }
 
+/// Waits until the clear with the revision `cleared_at` has left the sequencer. A clear locks no buckets, so a write can find its
+/// empty root before LAST and VISIBLE have advanced. A reply that is based on that root must not have an earlier revision.
+#[cold]
+fn wait_for_clear(store: &EngineState, cleared_at: Revision) {
+    if store.sequencer.visible() < cleared_at && !failpoint!(ClearNotAwaited) {
+        drop(store.sequencer.enter());
+    }
+}
+
 impl<'a> CommitPreconditions<'a> {
     /// Records the assumptions at the start of a commit. The caller sets `earliest_expiry` and
     /// `has_durations` once it knows the mutations.
@@ -84,6 +93,11 @@ impl<'a> CommitPreconditions<'a> {
         is_applied: bool,
         guard: &'a Guard<'a>,
     ) -> Self {
+        // Commits on several databases have already entered the sequencer to check their roots.
+        if let Some(cleared_at) = roots.first.1.recent_clear(guard) {
+            wait_for_clear(store, cleared_at);
+        }
+
         Self {
             store,
             roots,

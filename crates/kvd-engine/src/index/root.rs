@@ -174,6 +174,13 @@ impl Root {
         Revision(self.since.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `set_since`
     }
 
+    /// Returns the revision of the clear that created this root, as long as the cleared root is kept. The cleared root is pruned
+    /// only after that clear has left the sequencer.
+    #[inline]
+    pub(crate) fn recent_clear(&self, guard: &Guard<'_>) -> Option<Revision> {
+        self.before(guard).map(|_| self.since())
+    }
+
     /// Returns the size of the table in bytes, including its ordered index and the destination of a running rehash.
     pub(super) fn index_bytes(&self, guard: &Guard<'_>) -> u64 {
         self.table.bytes() + self.ordered.bytes() + self.next(guard).map_or(0, |next| next.table.bytes())

@@ -3,9 +3,9 @@
 
 use kvd_engine::{Batch, Engine, Visibility};
 use kvd_failpoints::Fault;
-use kvd_types::{Error, Revision};
+use kvd_types::{Condition, Error, Revision};
 
-use crate::client::{Client, Found, Journal, open, open_with_two_far_apart, put, spawn};
+use crate::client::{Client, Found, Journal, open, open_with_two_far_apart, put, put_if, spawn};
 use crate::run::{catches, passes};
 
 const X: u64 = 1;
@@ -310,4 +310,45 @@ fn clear_and_rehash_can_run_concurrently() {
 #[test]
 fn detects_root_that_is_not_revalidated() {
     catches(Fault::RootNotChecked, a_set_beside_a_clear);
+}
+
+/// Checks that a delete which misses a key because of a clear reports at least the clear's revision.
+fn a_delete_of_a_cleared_key() {
+    let (engine, batches) = open_with_both(Visibility::WhenDurable);
+    let clearer = spawn(&engine, |client| client.clear());
+    let deleter = spawn(&engine, |client| client.delete(X));
+    clearer.join().unwrap();
+    let (revision, _) = deleter.join().unwrap();
+
+    assert_eq!(Journal::after(&engine, batches).state(revision).get(&X), None, "there at revision {revision}");
+}
+
+/// Checks that a condition which fails because of a clear is reported only when that clear is visible.
+fn a_condition_on_a_cleared_key() {
+    let (engine, _) = open_with_both(Visibility::WhenDurable);
+    let clearer = spawn(&engine, |client| client.clear());
+    let writer = spawn(&engine, |client| {
+        let is_rejected = client.try_set(put_if(X, 2, Condition::Exists)).is_err();
+        is_rejected.then(|| client.worker.position().revision().0)
+    });
+
+    let (cleared_at, _) = clearer.join().unwrap();
+    let awaited = writer.join().unwrap();
+    assert!(awaited.is_none_or(|awaited| awaited >= cleared_at), "the error waits only for revision {awaited:?}");
+}
+
+#[test]
+fn delete_of_a_cleared_key_waits_for_the_clear() {
+    passes(a_delete_of_a_cleared_key);
+}
+
+#[test]
+fn condition_on_a_cleared_key_waits_for_the_clear() {
+    passes(a_condition_on_a_cleared_key);
+}
+
+#[test]
+fn detects_replies_that_precede_their_clear() {
+    catches(Fault::ClearNotAwaited, a_delete_of_a_cleared_key);
+    catches(Fault::ClearNotAwaited, a_condition_on_a_cleared_key);
 }

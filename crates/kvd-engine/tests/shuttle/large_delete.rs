@@ -96,7 +96,7 @@ fn delete_beside_reads() {
     }
 }
 
-/// Races the delete with a clear and a set. If the delete commits, its reply must match the journal.
+/// Races the delete with a clear and a set. Its reply must match the journal.
 fn delete_beside_a_clear() {
     let (engine, x, y) = open_with_both();
     let deleter = spawn(&engine, move |client| delete_list(client, [x, y]));
@@ -110,8 +110,8 @@ fn delete_beside_a_clear() {
 
     let journal = Journal::of(&engine);
     let count_at = |revision| [x, y].iter().filter(|number| journal.state(revision).contains_key(number)).count();
+    assert_eq!(count_at(revision), 0, "a key remained at revision {revision}");
     if deleted > 0 {
-        assert_eq!(count_at(revision), 0, "a key remained at revision {revision}");
         assert_eq!(deleted, count_at(revision - 1), "the number of deleted keys");
     }
 }
