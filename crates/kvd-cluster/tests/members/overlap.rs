@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_engine::Engine;
 use kvd_failpoints::{Fault, inject_in_process};
+use tokio::task::JoinSet;
 
 use crate::members::faults::INJECTION_LOCK;
 use crate::members::group::{Group, LONG_ELECTION, overlaps, read, write};
@@ -72,7 +73,12 @@ async fn pipelined_appends_stay_in_order_so_no_entry_is_sent_twice() {
 
     let _alone = INJECTION_LOCK.write().await;
     assert!(!run(None, has_resent).await);
-    assert!(run(Some(Fault::AppendsUnordered), has_resent).await);
+
+    // The bug only allows appends to overtake each other, so the writes are repeated until two do.
+    let resends = async |group: &mut Group, engine: Engine| {
+        until("an entry that is sent twice", async || has_resent(group, engine.clone()).await.then_some(())).await;
+    };
+    run(Some(Fault::AppendsUnordered), resends).await;
 }
 
 /// Writes up to `rounds` batches whose entries need several appends, so that the first entries commit long before the batch is
@@ -138,9 +144,17 @@ async fn a_leader_that_is_cut_off_fails_every_batch_in_flight() {
             group.network.cut(other, leader);
         }
 
+        // A slow leader can put any number of writes into its first batch, so writes continue until a second one is in flight.
         let before = overlaps();
-        assert_eq!(write_concurrently(&engine, 1, "lost").await, WRITERS as usize);
-        assert!(overlaps() > before);
+        let mut writes = JoinSet::new();
+        let has_overlapped = async || {
+            let engine = engine.clone();
+            let name = format!("key {}", writes.len() as u64 % WRITERS);
+            writes.spawn(async move { write(&engine, &name, "lost").await });
+            (overlaps() > before).then_some(())
+        };
+        until("a second batch in flight", has_overlapped).await;
+        assert!(writes.join_all().await.iter().all(Result::is_err));
 
         let others = group.running.iter().filter(|(id, _)| **id != leader);
         let others: Vec<_> = others.map(|(_, member)| &member.cluster).collect();
