@@ -19,7 +19,7 @@ use crate::net::network::Network;
 use crate::net::peers::{Peers, Transport};
 use crate::net::transfer::Uploads;
 use crate::protocol::control::{ClusterMetadata, LogPosition};
-use crate::raft::applier::{LogApplier, OnTokens};
+use crate::raft::applier::{LogApplier, OnEntries};
 use crate::raft::config::{Settings, raft_config};
 use crate::raft::heartbeats::Heartbeats;
 use crate::raft::leader::{self, LeaderContact};
@@ -69,9 +69,9 @@ impl Cluster {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
         settings: Settings,
-        on_tokens: OnTokens,
+        on_entries: OnEntries,
     ) -> BoxFuture<'static, io::Result<Arc<Cluster>>> {
-        Box::pin(async move { Cluster::start_with(member, disk, transport, settings, on_tokens, None).await })
+        Box::pin(async move { Cluster::start_with(member, disk, transport, settings, on_entries, None).await })
     }
 
     pub(crate) async fn start_with(
@@ -79,7 +79,7 @@ impl Cluster {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
         settings: Settings,
-        on_tokens: OnTokens,
+        on_entries: OnEntries,
         hosted: Option<Hosted<'_>>,
     ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
@@ -92,8 +92,8 @@ impl Cluster {
 
         let peers = Peers::new(transport);
         let election_timeout = settings.election_timeout;
-        let applier =
-            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, metadata, on_tokens));
+        let clocks = Arc::clone(&peers.clocks);
+        let applier = Arc::new(LogApplier::new(engine.clone(), clocks, applied, &shared, metadata, on_entries));
         engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
 
         let (replaced, is_replaced) = watch::channel(false);

@@ -180,7 +180,7 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     let unfinished = SignalCleanup::files_in(to).context("cannot install signal handlers")?;
     let new: Arc<dyn Disk> = Arc::new(new);
     let salvaged = if kvd_journal::is_member(&*disk)? {
-        member::salvage(&*disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens))))
+        member::salvage(&*disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.entries))))
     } else {
         kvd_journal::salvage(&*disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from)
     };
@@ -200,13 +200,14 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     let later = if is_cut || gap.is_some() { "; any later commits are lost" } else { ": nothing is missing" };
     print_line(&format!("saved      everything up to revision {last}{later}"))?;
 
-    let libraries = of_member.as_ref().map_or_else(|| read_libraries(dir), |(_, tokens)| replicated_libraries(tokens));
+    let libraries =
+        of_member.as_ref().map_or_else(|| read_libraries(dir), |(_, entries)| replicated_libraries(entries));
     match libraries {
         Ok(catalog) => write_libraries(to, &catalog).context("cannot save the function libraries")?,
         Err(why) => print_line(&format!("libraries  not saved, so load them again: {}", why.root_cause()))?,
     }
-    if let Some((keys, tokens)) = of_member {
-        member::print_differences(keys, &tokens)?;
+    if let Some((keys, entries)) = of_member {
+        member::print_differences(keys, &entries)?;
     }
     print_line(&format!("next step  kvd start --data-dir {}", quoted(to)))?;
     Ok(ExitCode::SUCCESS)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
-use kvd_cluster::OnTokens;
+use kvd_cluster::OnEntries;
 use kvd_config::MemoryPolicy;
 use kvd_config::{Address, Config};
 use kvd_store::heap::{self, HeapSettings};
@@ -228,7 +228,7 @@ fn serve(
 fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Backend> {
     let config = &server.config;
     let weak = Arc::downgrade(server);
-    let on_tokens: OnTokens = Box::new(move |entries| {
+    let on_entries: OnEntries = Box::new(move |entries| {
         // Upgrading the weak reference fails only after the server has stopped.
         if let Some(server) = weak.upgrade() {
             server.auth.apply_replicated(entries);
@@ -237,7 +237,7 @@ fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow
     });
 
     let wait_for_network = &|runtime: &Runtime| runtime.block_on(network_wait::before_joining(config, show));
-    Backend::open(config, OpenHooks { buffers: &kvd_store::BUFFERS, show, on_tokens, wait_for_network })
+    Backend::open(config, OpenHooks { buffers: &kvd_store::BUFFERS, show, on_entries, wait_for_network })
 }
 
 /// Drains the workers and closes the store. Returns `next` unless that fails.

@@ -1,19 +1,19 @@
 //! The settings of keyspace notifications and the slow log in a running server: the configured values, and the overrides
 //! from CONFIG SET.
 
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::{EntryKind, ReplicatedEntries};
 use kvd_config::{Config, SlowLog};
 use kvd_resp::events::Events;
 use tracing::error;
 
-use crate::memory_settings::{COMMENT, DEFAULT};
+use crate::memory_settings::DEFAULT;
 use crate::pubsub::channels::NOTIFY_ENTRY;
 use crate::slow_log_settings::{self, ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY};
 
 pub(crate) struct LiveSettings {
     configured_events: Events,
     configured_slow_log: SlowLog,
-    overrides: Agreed,
+    overrides: ReplicatedEntries,
 }
 
 impl LiveSettings {
@@ -21,14 +21,16 @@ impl LiveSettings {
         LiveSettings {
             configured_events: config.notify,
             configured_slow_log: config.slow_log,
-            overrides: Agreed::new(),
+            overrides: ReplicatedEntries::new(),
         }
     }
 
     /// Returns the keyspace notifications that are in effect.
     pub(crate) fn events(&self) -> Events {
-        let Some(Some(text)) = self.overrides.get(NOTIFY_ENTRY) else { return self.configured_events };
-        text.trim_start_matches(COMMENT).parse().unwrap_or_else(|reason| {
+        let Some(text) = EntryKind::Setting(NOTIFY_ENTRY).decode(&self.overrides) else {
+            return self.configured_events;
+        };
+        text.parse().unwrap_or_else(|reason| {
             error!("this version cannot apply the cluster's notify-keyspace-events setting: {reason}");
             self.configured_events
         })
@@ -51,14 +53,12 @@ impl LiveSettings {
     }
 
     /// Applies the overrides found in `entries`.
-    pub(crate) fn adopt(&mut self, entries: &Agreed) {
+    pub(crate) fn adopt(&mut self, entries: &ReplicatedEntries) {
         for entry in [NOTIFY_ENTRY, THRESHOLD_ENTRY, ENTRIES_MAX_ENTRY] {
-            let Some(Some(text)) = entries.get(entry) else { continue };
-            if text.trim_start_matches(COMMENT).eq_ignore_ascii_case(DEFAULT) {
-                self.overrides.remove(entry);
-            } else {
-                self.overrides.insert(entry.to_owned(), Some(text.clone()));
-            }
+            let kind = EntryKind::Setting(entry);
+            let Some(text) = kind.decode(entries) else { continue };
+            let value = (!text.eq_ignore_ascii_case(DEFAULT)).then_some(&*text);
+            self.overrides.extend(kind.encode(value));
         }
     }
 
@@ -71,7 +71,7 @@ impl LiveSettings {
         ];
         for (entry, has_changed) in changes {
             if has_changed && !is_member {
-                self.overrides.remove(entry);
+                self.overrides.extend(EntryKind::Setting(entry).encode(None));
             }
         }
 

@@ -1,17 +1,13 @@
 //! The memory limit and policy of a running server: the configured values, and the overrides from CONFIG SET.
 
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::{EntryKind, ReplicatedEntries};
 use tracing::error;
 
 use kvd_config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy};
 
-/// The names of the overrides in a cluster's replicated settings. No token can have such a name.
-pub(crate) const MAX_ENTRY: &str = "setting:memory.max";
-pub(crate) const POLICY_ENTRY: &str = "setting:memory.policy";
-
-/// The prefix of each replicated setting's value. Older versions parse the value as TOML, so the prefix makes them
-/// ignore it as a comment.
-pub(crate) const COMMENT: &str = "#";
+/// The names of the settings in a cluster's replicated entries.
+pub(crate) const MAX_ENTRY: &str = "memory.max";
+pub(crate) const POLICY_ENTRY: &str = "memory.policy";
 
 /// The CONFIG SET value that removes an override and restores the configured setting.
 pub(crate) const DEFAULT: &str = "default";
@@ -71,10 +67,10 @@ impl MemorySettings {
     }
 
     /// Applies the `memory.max` and `memory.policy` overrides found in `entries`.
-    pub(crate) fn adopt(&mut self, entries: &Agreed) {
-        let text = |name: &str| Some(entries.get(name)?.as_ref()?.trim_start_matches(COMMENT));
-        let max = text(MAX_ENTRY).map(|text| parse_max(text).map(|max| self.max = max));
-        let policy = text(POLICY_ENTRY).map(|text| parse_policy(text).map(|policy| self.policy = policy));
+    pub(crate) fn adopt(&mut self, entries: &ReplicatedEntries) {
+        let text = |name: &str| EntryKind::Setting(name).decode(entries);
+        let max = text(MAX_ENTRY).map(|text| parse_max(&text).map(|max| self.max = max));
+        let policy = text(POLICY_ENTRY).map(|text| parse_policy(&text).map(|policy| self.policy = policy));
         for reason in [max, policy].into_iter().flatten().filter_map(Result::err) {
             error!("this version cannot apply a memory setting of the cluster: {reason}");
         }

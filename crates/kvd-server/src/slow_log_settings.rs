@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::{EntryKind, ReplicatedEntries};
 use kvd_config::{SLOW_LOG_ENTRIES_MAX, SlowLog};
 use tracing::error;
 
-use crate::memory_settings::{COMMENT, DEFAULT};
+use crate::memory_settings::DEFAULT;
 
-/// The names of the overrides in a cluster's replicated settings. No token can have such a name.
-pub(crate) const THRESHOLD_ENTRY: &str = "setting:slow_log.threshold";
-pub(crate) const ENTRIES_MAX_ENTRY: &str = "setting:slow_log.entries_max";
+/// The names of the settings in a cluster's replicated entries.
+pub(crate) const THRESHOLD_ENTRY: &str = "slow_log.threshold";
+pub(crate) const ENTRIES_MAX_ENTRY: &str = "slow_log.entries_max";
 
 /// Parses a value of `slowlog-log-slower-than`. Returns `None` if the value turns the log off.
 pub(crate) fn parse_threshold(text: &str, configured: SlowLog) -> Result<Option<Duration>, String> {
@@ -31,11 +31,11 @@ pub(crate) fn parse_entries_max(text: &str, configured: SlowLog) -> Result<usize
 }
 
 /// Applies the overrides found in `entries` to `settings`.
-pub(crate) fn adopt(settings: &mut SlowLog, entries: &Agreed, configured: SlowLog) {
-    let text = |name: &str| Some(entries.get(name)?.as_ref()?.trim_start_matches(COMMENT));
+pub(crate) fn adopt(settings: &mut SlowLog, entries: &ReplicatedEntries, configured: SlowLog) {
+    let text = |name: &str| EntryKind::Setting(name).decode(entries);
     let results = [
-        text(THRESHOLD_ENTRY).map(|text| parse_threshold(text, configured).map(|new| settings.threshold = new)),
-        text(ENTRIES_MAX_ENTRY).map(|text| parse_entries_max(text, configured).map(|new| settings.entries_max = new)),
+        text(THRESHOLD_ENTRY).map(|text| parse_threshold(&text, configured).map(|new| settings.threshold = new)),
+        text(ENTRIES_MAX_ENTRY).map(|text| parse_entries_max(&text, configured).map(|new| settings.entries_max = new)),
     ];
     for reason in results.into_iter().flatten().filter_map(Result::err) {
         error!("this version cannot apply a slow log setting of the cluster: {reason}");

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwapOption;
 use kvd_backup::Schedule;
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::ReplicatedEntries;
 use kvd_config::{Address, Config, MemoryPolicy, ReadsDefault};
 use kvd_rest::problem;
 use kvd_rest::reads::Reads;
@@ -217,7 +217,7 @@ impl ServerState {
     }
 
     /// Applies the settings in `entries` that were overridden with CONFIG SET.
-    pub(crate) fn override_settings(&self, entries: &Agreed) {
+    pub(crate) fn override_settings(&self, entries: &ReplicatedEntries) {
         self.change_live_settings(|settings| settings.adopt(entries));
         self.change_memory(|settings| settings.adopt(entries));
     }

@@ -190,7 +190,7 @@ async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) 
         }
 
         // A later refusal does not resolve an unknown outcome.
-        let proposed = member.change_tokens(history.propose(id, &text)).await;
+        let proposed = member.change_entries(history.propose(id, &text)).await;
         if let Err(error) = proposed
             && !matches!(failure, StoreError::Engine(Error::OutcomeUnknown))
         {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::ReplicatedEntries;
 use kvd_rest::authorization::UNCONFIRMED;
 use kvd_types::text::decode_utf8;
 use tokio::time::timeout;
@@ -140,8 +140,8 @@ pub fn revoke_token<'a>(store: &'a Store, auth: &'a Auth, name: &'a str) -> Loca
 }
 
 /// Replicates a token change. With partitions it also waits for the other nodes, because each of them authenticates clients.
-async fn change(store: &Store, member: &Member, tokens: Agreed) -> Result<(), StoreError> {
-    member.change_tokens(tokens).await?;
+async fn change(store: &Store, member: &Member, changes: ReplicatedEntries) -> Result<(), StoreError> {
+    member.change_entries(changes).await?;
     store.let_nodes_catch_up().await;
     Ok(())
 }

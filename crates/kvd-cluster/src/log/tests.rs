@@ -19,7 +19,8 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, S
 use super::{Log, READ_BYTES, SharedThread};
 use crate::log::Store;
 use crate::offline::bootstrap::join;
-use crate::protocol::control::{ControlEntry, HardState, LogPosition, Tokens, WireVote, from_bytes};
+use crate::protocol::control::{ControlEntry, HardState, LogPosition, WireVote, from_bytes};
+use crate::protocol::replicated::ReplicatedEntries;
 use crate::protocol::types::{
     Entry, LogId, Membership, Outcome, Proposal, StoredMembership, Types, Vote, payload_bytes,
 };
@@ -253,7 +254,7 @@ async fn replication_does_not_skip_purged_entries() {
 }
 
 fn proposal(term: u64, index: u64, bytes: usize) -> Entry {
-    let control = ControlEntry::Tokens(Tokens::from([(String::new(), Some("x".repeat(bytes)))]));
+    let control = ControlEntry::ChangeEntries(ReplicatedEntries::from([(String::new(), Some("x".repeat(bytes)))]));
     let payload = EntryPayload::Normal(Proposal::new(control.entry([]), None));
     Entry { log_id: LogId::new_term_index(term, index), payload }
 }

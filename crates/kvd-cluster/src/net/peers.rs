@@ -36,7 +36,7 @@ pub enum Kind {
     Heartbeat,
     /// Snapshot transfers.
     Snapshot,
-    /// Changes of members and tokens, which wait for a commit.
+    /// Changes of members and replicated entries, which wait for a commit.
     Change,
     /// The health of the group, for monitoring.
     Health,

@@ -35,7 +35,7 @@ pub fn bootstrap_with_libraries(
 ) -> Result<(), Error> {
     let mut metadata = ClusterMetadata::default();
     if let Some(text) = libraries {
-        metadata.tokens = LibraryHistory::default().propose(0, text);
+        metadata.entries = LibraryHistory::default().propose(0, text);
         metadata.level = LIBRARIES_LEVEL;
     }
     bootstrap_with(metadata, disk, config, options, peer, now_ms)

@@ -16,9 +16,10 @@ use kvd_engine::{Config, Engine, Worker};
 use kvd_journal::{Checked, Disk, EntryCommit, Error, Group, Load, LogEntry, ReplayProgress, Salvaged, Snapshot};
 use kvd_types::{Effect, Epoch, Revision};
 
-use crate::protocol::control::{ClusterMetadata, ControlEntry, HardState, Tokens, from_bytes};
+use crate::protocol::control::{ClusterMetadata, ControlEntry, HardState, from_bytes};
 use crate::protocol::halt::Halt;
 use crate::protocol::libraries::apply_changes;
+use crate::protocol::replicated::ReplicatedEntries;
 
 /// The result of [`check`] for a member's directory.
 #[non_exhaustive]
@@ -42,8 +43,8 @@ pub struct SalvagedMember {
     pub files: Salvaged,
     /// The number of keys.
     pub keys: u64,
-    /// The changes to tokens that the cluster had replicated. The new store does not have them.
-    pub tokens: Tokens,
+    /// The cluster's replicated entries. The new store does not have them.
+    pub entries: ReplicatedEntries,
 }
 
 /// Selects the commits of a log that take effect, like `LogApplier::apply_batch`. A batch from another leadership period or
@@ -67,7 +68,7 @@ impl Replay {
     pub(crate) fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
         match ControlEntry::of(&entry.encoded).map_err(unreadable)? {
             ControlEntry::StartLeadership(..) => self.metadata.leadership_id = entry.index.0,
-            ControlEntry::Tokens(tokens) => apply_changes(&mut self.metadata.tokens, tokens),
+            ControlEntry::ChangeEntries(changes) => apply_changes(&mut self.metadata.entries, changes),
             ControlEntry::Round(batch) | ControlEntry::MarkedBatch(batch, _)
                 if batch.leadership_id == self.metadata.leadership_id
                     && self.revision.is_none_or(|last| batch.first == last.0 + 1) =>
@@ -177,5 +178,5 @@ pub fn salvage(
     let last = engine.last();
     let keys = engine.stats().totals.keys;
     kvd_journal::create_store(to, (epoch, entropy), (last, now_ms), |writer| engine.copy_keys(&mut worker, writer))?;
-    Ok(SalvagedMember { files: Salvaged { last, ..files }, keys, tokens: replay.metadata.tokens })
+    Ok(SalvagedMember { files: Salvaged { last, ..files }, keys, entries: replay.metadata.entries })
 }

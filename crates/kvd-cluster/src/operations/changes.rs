@@ -1,4 +1,4 @@
-//! Replicated changes other than membership: leadership transfers, token changes and replica placement.
+//! Replicated changes other than membership: leadership transfers, replicated entries and replica placement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,9 @@ use tracing::{debug, warn};
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::error::{ClusterError, refused};
 use crate::net::peers::Kind;
-use crate::protocol::control::{ControlEntry, TOKENS_LEVEL, Tokens};
+use crate::protocol::control::{ControlEntry, ENTRIES_LEVEL};
 use crate::protocol::layout::Layout;
+use crate::protocol::replicated::ReplicatedEntries;
 use crate::protocol::types::{Proposal, Types};
 use crate::protocol::wire::{PeerRequest, ResponseBody};
 use crate::raft::machine::Raft;
@@ -27,17 +28,17 @@ use crate::raft::proposer::{COMMIT_TIMEOUT, in_term};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Replicates token changes to all members. They are in effect on the leader when this returns. After
+    /// Changes replicated entries on all members. The changes are in effect on the leader when this returns. After
     /// [`ClusterError::Stopped`], the outcome is unknown.
-    pub fn change_tokens(&self, tokens: Tokens) -> BoxFuture<'_, Result<(), ClusterError>> {
+    pub fn change_entries(&self, changes: ReplicatedEntries) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             match self.leader() {
                 None => Err(ClusterError::NotLeader),
                 Some(_) if self.has_forwarded_term_ended() => Err(ClusterError::NotLeader),
-                Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
+                Some((id, _)) if id == self.id() => self.commit_entries(changes).await,
                 Some((id, leader)) => {
                     let term = self.required_term().unwrap_or_else(|| self.term());
-                    let request = PeerRequest::Tokens(tokens, Some(term));
+                    let request = PeerRequest::ChangeEntries(changes, Some(term));
                     match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
                         Ok(ResponseBody::Done) => Ok(()),
                         Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
@@ -49,9 +50,9 @@ impl Cluster {
         })
     }
 
-    pub(crate) async fn commit_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
+    pub(crate) async fn commit_entries(&self, changes: ReplicatedEntries) -> Result<(), ClusterError> {
         let mut others = self.members().into_iter().filter(|member| member.id != self.id());
-        if let Some(old) = others.find(|member| self.peers.is_below(member.id, TOKENS_LEVEL)) {
+        if let Some(old) = others.find(|member| self.peers.is_below(member.id, ENTRIES_LEVEL)) {
             let id = old.id;
             let address = old.address;
             let reason = format!(
@@ -60,7 +61,7 @@ impl Cluster {
             );
             return Err(ClusterError::Members(reason));
         }
-        self.commit_control_entry(ControlEntry::Tokens(tokens)).await
+        self.commit_control_entry(ControlEntry::ChangeEntries(changes)).await
     }
 
     pub(crate) async fn commit_control_entry(&self, entry: ControlEntry) -> Result<(), ClusterError> {

@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tracing::{debug, warn};
 
 use crate::cluster::{Cluster, matched_index};
-use crate::protocol::control::Tokens;
+use crate::protocol::replicated::ReplicatedEntries;
 use crate::protocol::types::LogId;
 use crate::runtime::offload::offload;
 
@@ -48,7 +48,7 @@ impl Cluster {
         if is_idle
             && !self.applier.is_ending()
             && self.engine.exceeds_disk_budget()
-            && let Err(error) = self.change_tokens(Tokens::new()).await
+            && let Err(error) = self.change_entries(ReplicatedEntries::new()).await
         {
             debug!("the next snapshot must wait for a log entry: {error}");
         }

@@ -1,8 +1,8 @@
 //! Confines the changes of a forwarded request to the term in which it was forwarded.
 //!
 //! The sender gives up a request when the leader changes, and its client may then make a newer change. The term belongs to the
-//! task that serves the request, so no caller has to pass it on. Every proposal of tokens, settings, libraries, the access mode
-//! or members reads it here, and Raft checks it when it appends the entry.
+//! task that serves the request, so no caller has to pass it on. Every proposal that changes replicated entries or members
+//! reads it here, and Raft checks it when it appends the entry.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `acknowledgements` | Counts the followers that have stored an entry |
 //! | `catch_up` | Replaces a follower's store with the leader's snapshot |
-//! | `changes` | Leadership transfers, token changes and placement changes |
+//! | `changes` | Leadership transfers, and changes of replicated entries and of the placement |
 //! | `compaction` | Log compaction |
 //! | `forwarded` | Confines the changes of a forwarded request to its term |
 //! | `read_quorum` | Confirms reads without a lock |

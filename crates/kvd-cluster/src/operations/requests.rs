@@ -116,8 +116,8 @@ impl Cluster {
                 Ok(id) => ResponseBody::Named(AllocatedId { id, epoch: self.engine().epoch().0 }),
                 Err(error) => self.redirect(&error)?,
             },
-            PeerRequest::Tokens(tokens, term) => {
-                match self.confine(term, Box::pin(self.commit_tokens(tokens)).as_mut()).await {
+            PeerRequest::ChangeEntries(changes, term) => {
+                match self.confine(term, Box::pin(self.commit_entries(changes)).as_mut()).await {
                     Ok(()) => ResponseBody::Done,
                     Err(ClusterError::NotLeader) if term.is_some_and(|term| term < self.term()) => {
                         return Err(io::Error::other("the leader has changed, and nothing was done; try again"));

@@ -3,9 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `moves` | The next step of a node or a partition's leader |
-//! | `zones` | The zones of the members |
-//! | `addresses` | The addresses at which clients reach the members |
+//! | `locations` | The zones and client addresses of the members |
 
-pub(crate) mod addresses;
+pub(crate) mod locations;
 pub(crate) mod moves;
-pub(crate) mod zones;

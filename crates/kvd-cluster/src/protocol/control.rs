@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode, Encoder};
 
 use crate::protocol::halt::Halt;
 use crate::protocol::layout::Layout;
+use crate::protocol::replicated::ReplicatedEntries;
 
 /// The header of a log entry, which gives its type and any data other than commits.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -31,9 +32,9 @@ pub(crate) enum ControlEntry {
     /// Allocates an ID for a new member. The ID is the entry's index, so it is never reused.
     #[n(4)]
     AllocateId,
-    /// Changes tokens. Requires `TOKENS_LEVEL` on all members.
+    /// Changes replicated entries. Requires `ENTRIES_LEVEL` on all members.
     #[n(5)]
-    Tokens(#[n(0)] Tokens),
+    ChangeEntries(#[n(0)] ReplicatedEntries),
     /// Raises the feature level that all current and future members must support. See `LEVEL`.
     #[n(6)]
     Level(#[n(0)] u32),
@@ -61,8 +62,8 @@ pub(crate) enum ControlEntry {
 /// members cannot join from then on.
 pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 13 } else { 12 };
 
-/// The feature level that adds replicated tokens.
-pub(crate) const TOKENS_LEVEL: u32 = 1;
+/// The feature level that adds replicated entries. Tokens were their only kind at this level.
+pub(crate) const ENTRIES_LEVEL: u32 = 1;
 
 /// The feature level that adds writes to databases 1 to 15.
 pub(crate) const DATABASES_LEVEL: u32 = 3;
@@ -96,9 +97,6 @@ pub(crate) const OVERLAP_LEVEL: u32 = 12;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
-
-/// Changes to client tokens, by token name. A value is the token's definition, or `None` if it was revoked.
-pub type Tokens = BTreeMap<String, Option<String>>;
 
 pub type Records = BTreeMap<ByteVec, ByteVec>;
 
@@ -175,10 +173,10 @@ pub(crate) struct ClusterMetadata {
     /// The entry that set `members`, if any.
     #[n(5)]
     pub(crate) members_at: Option<LogPosition>,
-    /// All accumulated token changes.
+    /// The latest value of each replicated entry.
     #[n(6)]
     #[cbor(default)]
-    pub(crate) tokens: Tokens,
+    pub(crate) entries: ReplicatedEntries,
     /// The committed feature level, which all members support.
     #[n(7)]
     #[cbor(default)]

@@ -1,16 +1,10 @@
-//! The function libraries of a Raft group. They are replicated beside the tokens, as one entry under a name that no token can
-//! have, so snapshots and new members receive them as well.
+//! The function libraries of a Raft group. They are stored together in one replicated entry.
 //!
 //! A change is a compare-and-swap. The entry lists the IDs of its latest changes, newest first, and a new entry takes effect
 //! only if its second ID is the first of the current entry. Any member can therefore propose a change without a lock, a delayed
 //! proposal cannot undo a later change, and the proposer finds the outcome in the list.
 
-use crate::protocol::control::Tokens;
-
-const NAME: &str = "function:libraries";
-
-/// Makes the entry a comment in the format of token files, so that it defines no token.
-const COMMENT: &str = "#";
+use crate::protocol::replicated::{EntryKind, ReplicatedEntries};
 
 /// The number of changes that an entry lists.
 const HISTORY_MAX: usize = 64;
@@ -21,10 +15,10 @@ pub struct LibraryHistory(Vec<u64>);
 
 impl LibraryHistory {
     /// Returns the change `id`, which stores `text` unless another change has followed this history.
-    pub fn propose(&self, id: u64, text: &str) -> Tokens {
+    pub fn propose(&self, id: u64, text: &str) -> ReplicatedEntries {
         let ids = [id].into_iter().chain(self.0.iter().copied()).take(HISTORY_MAX);
         let ids: Vec<String> = ids.map(|id| format!("{id:x}")).collect();
-        Tokens::from([(NAME.to_owned(), Some(format!("{COMMENT}{} {text}", ids.join(","))))])
+        EntryKind::Libraries.encode(Some(&format!("{} {text}", ids.join(","))))
     }
 
     /// Returns whether the change `id`, which was proposed after `base`, has taken effect. Returns `None` if the history no
@@ -37,18 +31,19 @@ impl LibraryHistory {
 }
 
 /// Returns the history and the text of the libraries, if the replicated entries have any.
-pub fn libraries_in(entries: &Tokens) -> Option<(LibraryHistory, &str)> {
-    let (ids, text) = entries.get(NAME)?.as_deref()?.strip_prefix(COMMENT)?.split_once(' ')?;
+pub fn libraries_in(entries: &ReplicatedEntries) -> Option<(LibraryHistory, String)> {
+    let value = EntryKind::Libraries.decode(entries)?;
+    let (ids, text) = value.split_once(' ')?;
     let ids: Option<_> = ids.split(',').map(|id| u64::from_str_radix(id, 16).ok()).collect();
-    Some((LibraryHistory(ids?), text))
+    Some((LibraryHistory(ids?), text.to_owned()))
 }
 
 /// Applies changes to the replicated entries, except for a change of the libraries that another has overtaken.
-pub(crate) fn apply_changes(entries: &mut Tokens, mut changes: Tokens) {
+pub(crate) fn apply_changes(entries: &mut ReplicatedEntries, mut changes: ReplicatedEntries) {
     if let Some((proposed, _)) = libraries_in(&changes) {
         let newest = libraries_in(entries).and_then(|(history, _)| history.0.first().copied());
         if proposed.0.get(1).copied() != newest {
-            changes.remove(NAME);
+            changes.remove(&EntryKind::Libraries.name());
         }
     }
     entries.extend(changes);
@@ -62,8 +57,8 @@ mod tests {
 
     use super::*;
 
-    fn state(entries: &Tokens) -> (LibraryHistory, String) {
-        libraries_in(entries).map(|(history, text)| (history, text.to_owned())).unwrap_or_default()
+    fn state(entries: &ReplicatedEntries) -> (LibraryHistory, String) {
+        libraries_in(entries).unwrap_or_default()
     }
 
     /// A model in which members append their IDs to the text. They read stale states, and the log delays, reorders and repeats
@@ -72,7 +67,7 @@ mod tests {
     fn each_change_applies_at_most_once_and_its_proposer_learns_the_truth() {
         for seed in 0..scaled(200) as u64 {
             let mut random = StdRng::seed_from_u64(seed);
-            let mut entries = Tokens::new();
+            let mut entries = ReplicatedEntries::new();
             let mut states = vec![state(&entries)];
             let mut proposals = Vec::new();
 

@@ -11,8 +11,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
-use crate::protocol::control::{LogPosition, Peer, Tokens, WireVote};
+use crate::protocol::control::{LogPosition, Peer, WireVote};
 use crate::protocol::entry::{from_encoded, to_log};
+use crate::protocol::replicated::ReplicatedEntries;
 use crate::protocol::types::{Entry, LogId, Types, Vote};
 
 /// A request to another member.
@@ -41,9 +42,9 @@ pub(crate) enum PeerRequest {
     /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
     #[n(7)]
     Enter(#[n(0)] Enter),
-    /// Asks the leader to replicate token changes, unless it leads in a later term than this one. Older members send no term.
+    /// Asks the leader to change replicated entries, unless it leads in a later term than this one. Older members send no term.
     #[n(8)]
-    Tokens(#[n(0)] Tokens, #[n(1)] Option<u64>),
+    ChangeEntries(#[n(0)] ReplicatedEntries, #[n(1)] Option<u64>),
     /// Requests the latest term in which the member has voted. See `reads`.
     #[n(9)]
     Word,
@@ -138,7 +139,7 @@ pub(crate) struct ReadIndex {
     /// The time that the leader's readers use for expiry, in ms since the Unix epoch.
     #[n(1)]
     pub(crate) now_ms: u64,
-    /// The index of the last applied entry, which may change tokens rather than keys.
+    /// The index of the last applied entry, which may change replicated entries rather than keys.
     #[n(2)]
     pub(crate) index: u64,
 }

@@ -37,13 +37,14 @@ use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
 use crate::protocol::control::{
     COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, DELTAS_LEVEL, LeadershipStart, LogPosition,
-    Members, RaftBatch, Tokens, apply_mark,
+    Members, RaftBatch, apply_mark,
 };
 use crate::protocol::divergence::check_opening;
 use crate::protocol::halt::Halt;
 use crate::protocol::layout::Layout;
+use crate::protocol::libraries;
+use crate::protocol::replicated::{ReplicatedEntries, access_mode_in};
 use crate::protocol::types::{Entry, Outcome, Proposal};
-use crate::protocol::{access, libraries};
 use crate::raft::checksums::Checksums;
 use crate::runtime::offload::offload;
 
@@ -84,19 +85,19 @@ pub(crate) struct LogApplier {
     visible: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
-    /// A copy of the replicated tokens, settings and zones, which can be read while a slow entry holds the lock.
-    tokens: watch::Sender<Tokens>,
+    /// A copy of the replicated entries, which can be read while a slow entry holds the lock.
+    pub(crate) entries: watch::Sender<ReplicatedEntries>,
     /// The feature level that all members support.
     pub(crate) levels: watch::Sender<u32>,
-    on_tokens: OnTokens,
+    on_entries: OnEntries,
     /// Counts unfinished leader operations: each [`LeadershipGuard`](crate::LeadershipGuard) holds a clone.
     pub(crate) unfinished: Arc<()>,
     /// The tracing span that adds the partition to log lines.
     pub(crate) span: Span,
 }
 
-/// A callback that receives all accumulated token changes whenever one is added.
-pub type OnTokens = Box<dyn Fn(&Tokens) + Send + Sync>;
+/// A callback that receives all replicated entries at startup and after each change.
+pub type OnEntries = Box<dyn Fn(&ReplicatedEntries) + Send + Sync>;
 
 struct State {
     worker: Worker,
@@ -136,10 +137,10 @@ impl LogApplier {
         at: Revision,
         shared: &SharedState,
         metadata: ClusterMetadata,
-        on_tokens: OnTokens,
+        on_entries: OnEntries,
     ) -> LogApplier {
-        on_tokens(&metadata.tokens);
-        engine.set_read_only(access::mode_in(&metadata.tokens));
+        on_entries(&metadata.entries);
+        engine.set_read_only(access_mode_in(&metadata.entries));
         allow_features(&engine, metadata.level);
         if let Some(opening) = metadata.opening {
             engine.begin_timeline(shared.revision, opening.random as u32);
@@ -152,7 +153,7 @@ impl LogApplier {
         let visible = watch::Sender::new(visible);
         let members = watch::Sender::new(Arc::new(metadata.members.clone()));
         let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
-        let tokens = watch::Sender::new(metadata.tokens.clone());
+        let entries = watch::Sender::new(metadata.entries.clone());
         let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
 
         let state =
@@ -171,9 +172,9 @@ impl LogApplier {
             visible,
             members,
             layout,
-            tokens,
+            entries,
             levels,
-            on_tokens,
+            on_entries,
             unfinished: Arc::default(),
             span: Span::current(),
         }
@@ -191,16 +192,6 @@ impl LogApplier {
     /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         self.state().index
-    }
-
-    /// Returns the replicated entry with this name: a token, a setting or a zone.
-    pub(crate) fn token(&self, name: &str) -> Option<String> {
-        self.tokens.borrow().get(name)?.clone()
-    }
-
-    /// Subscribes to the changes of the entries that [`LogApplier::token`] returns.
-    pub(crate) fn watch_tokens(&self) -> watch::Receiver<Tokens> {
-        self.tokens.subscribe()
     }
 
     /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
@@ -261,11 +252,11 @@ impl LogApplier {
                 ControlEntry::Leaves(id) => {
                     self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))
                 }
-                ControlEntry::Tokens(tokens) => {
-                    libraries::apply_changes(&mut state.metadata.tokens, tokens);
-                    self.tokens.send_replace(state.metadata.tokens.clone());
-                    self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
-                    offload(|| (self.on_tokens)(&state.metadata.tokens));
+                ControlEntry::ChangeEntries(changes) => {
+                    libraries::apply_changes(&mut state.metadata.entries, changes);
+                    self.entries.send_replace(state.metadata.entries.clone());
+                    self.engine.set_read_only(access_mode_in(&state.metadata.entries));
+                    offload(|| (self.on_entries)(&state.metadata.entries));
                     Outcome::Done
                 }
                 ControlEntry::Level(level) => {
@@ -567,17 +558,18 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_readable_while_an_entry_holds_the_lock() {
+    fn replicated_entries_are_readable_while_an_entry_holds_the_lock() {
         let metadata = ClusterMetadata::default();
         let shared = SharedState { revision: Revision(0), note: metadata.to_bytes() };
         let engine = Engine::open(Config::default());
         let applier = LogApplier::new(engine, Arc::default(), Revision(0), &shared, metadata, Box::new(|_| {}));
 
-        let change = ControlEntry::Tokens(Tokens::from([("zone:a".to_owned(), Some("#east".to_owned()))]));
+        let change =
+            ControlEntry::ChangeEntries(ReplicatedEntries::from([("zone:a".to_owned(), Some("#east".to_owned()))]));
         let entry = LogEntry { index: Revision(1), term: 1, encoded: change.entry([]) };
         applier.apply(&from_log(entry).unwrap()).unwrap();
 
         let _lock = applier.state();
-        assert_eq!(applier.token("zone:a").as_deref(), Some("#east"));
+        assert_eq!(applier.entries.borrow()["zone:a"].as_deref(), Some("#east"));
     }
 }

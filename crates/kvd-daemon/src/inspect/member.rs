@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kvd_cluster::{CheckedMember, Halt, SalvagedMember, Tokens};
+use kvd_cluster::{CheckedMember, Halt, ReplicatedEntries, SalvagedMember};
 use kvd_journal::Disk;
 use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage, is_replica_complete, replica_epoch};
 use kvd_types::Epoch;
@@ -100,9 +100,9 @@ pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyh
 }
 
 /// Reports how the saved store differs from the member.
-pub(super) fn print_differences(keys: u64, tokens: &Tokens) -> anyhow::Result<()> {
+pub(super) fn print_differences(keys: u64, entries: &ReplicatedEntries) -> anyhow::Result<()> {
     print_line(&format!("store      {keys} keys in a standalone store with new ETags and without older versions"))?;
-    let revoked: Vec<&str> = tokens.iter().filter(|(_, token)| token.is_none()).map(|(name, _)| &**name).collect();
+    let revoked: Vec<&str> = entries.iter().filter(|(_, text)| text.is_none()).map(|(name, _)| &**name).collect();
     if !revoked.is_empty() {
         print_line(&format!(
             "tokens     revoked in the cluster; revoke them here if they still work: {}",

@@ -1,7 +1,7 @@
 //! CONFIG GET, and the validation of CONFIG SET. `maxmemory`, `maxmemory-policy`, `notify-keyspace-events` and the settings of
 //! the slow log can change. Any other setting can only be set to its current value.
 
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::{EntryKind, ReplicatedEntries};
 use kvd_engine::MemoryPolicy;
 use kvd_redis::glob;
 use kvd_resp::encode::Output;
@@ -11,7 +11,7 @@ use kvd_store::AuditSubject;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 
-use crate::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
+use crate::memory_settings::{MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
 use crate::pubsub::channels::NOTIFY_ENTRY;
 use crate::slow_log_settings::{ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY, parse_entries_max, parse_threshold};
 use crate::state::ServerState;
@@ -76,8 +76,8 @@ pub(crate) fn get(output: &mut Output, server: &ServerState, patterns: &[&[u8]])
 
 /// Validates a CONFIG SET, and returns an entry for each setting that it changes. Fails if a setting is unknown, is
 /// named twice, cannot be changed, or has an invalid value.
-pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, RespError> {
-    let mut entries = Agreed::new();
+pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<ReplicatedEntries, RespError> {
+    let mut entries = ReplicatedEntries::new();
     let settings = settings(server);
     // Cluster members can be configured differently, so a value is known to apply on all members only if it is in the
     // replicated settings.
@@ -125,7 +125,7 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agre
             _ if current.as_bytes() == *value => None,
             _ => return Err(failed("can't set immutable config")),
         };
-        entries.extend(changed.map(|entry| (entry.to_owned(), Some(format!("{COMMENT}{text}")))));
+        entries.extend(changed.into_iter().flat_map(|name| EntryKind::Setting(name).encode(Some(&text))));
     }
     Ok(entries)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::{ArcSwap, Cache};
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::ReplicatedEntries;
 use kvd_config::Config;
 use kvd_rest::authorization::ClientCredentials;
 use kvd_rest::origin::HostAllowlist;
@@ -32,8 +32,8 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The authentication state of a server, shared by all threads.
 pub struct Auth {
     current: Arc<ArcSwap<Authenticator>>,
-    /// The cluster's replicated token changes. The lock also serializes updates of `current`.
-    replicated: Mutex<Agreed>,
+    /// The cluster's replicated entries. The lock also serializes updates of `current`.
+    replicated: Mutex<ReplicatedEntries>,
     pub failures: AuthFailures,
 }
 
@@ -82,14 +82,14 @@ impl Auth {
         Ok(())
     }
 
-    /// Applies the cluster's replicated token changes.
-    pub fn apply_replicated(&self, tokens: &Agreed) {
+    /// Applies the tokens in the cluster's replicated entries.
+    pub fn apply_replicated(&self, entries: &ReplicatedEntries) {
         let mut replicated = locked(&self.replicated);
-        replicated.clone_from(tokens);
+        replicated.clone_from(entries);
         self.replace(&self.current(), &replicated);
     }
 
-    fn replace(&self, base: &Authenticator, replicated: &Agreed) {
+    fn replace(&self, base: &Authenticator, replicated: &ReplicatedEntries) {
         let previous = self.current();
         let tokens = base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated));
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use kvd_cluster::{Cluster, MemberInfo, addresses_change};
+use kvd_cluster::{Cluster, EntryKind, MemberInfo};
 use kvd_config::{Address, Advertised, Config};
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,7 @@ impl ClientAddresses {
         if cluster.client_addresses(&peer.address).as_ref() == Some(&text) {
             return Ok(());
         }
-        member.change_tokens(addresses_change(&peer.address, &text)).await
+        member.change_entries(EntryKind::ClientAddresses(&peer.address).encode(Some(&text))).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use kvd_cluster::{Cluster, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe, zone_change};
+use kvd_cluster::{Cluster, EntryKind, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe};
 use kvd_config::Config;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
@@ -166,7 +166,7 @@ impl Backend {
             locked(&self.stop_permits).observe(member.leadership(), Instant::now());
             if let Some(peer) = cluster.peer()
                 && cluster.zones().get(&cluster.id()).map(String::as_str) != zone
-                && let Err(error) = member.change_tokens(zone_change(&peer.address, zone)).await
+                && let Err(error) = member.change_entries(EntryKind::Zone(&peer.address).encode(zone)).await
             {
                 debug!("cannot publish this node's zone yet: {error}");
             }

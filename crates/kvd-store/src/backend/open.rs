@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
-use kvd_cluster::{NodeState, OnTokens};
+use kvd_cluster::{NodeState, OnEntries};
 use kvd_config::{AvailableMemory, Config, Fsync, MemoryPolicy};
 use kvd_engine::{Buffers, Engine};
 use kvd_journal::{Disk, Error};
@@ -38,8 +38,8 @@ pub struct OpenHooks<'a> {
     pub buffers: &'a Buffers,
     /// Receives a progress message periodically.
     pub show: &'a (dyn Fn(&str) + Sync),
-    /// Receives the cluster's replicated tokens and settings whenever they change.
-    pub on_tokens: OnTokens,
+    /// Receives the cluster's replicated entries whenever they change.
+    pub on_entries: OnEntries,
     /// Waits on the given runtime until the network is ready for joining a cluster.
     pub wait_for_network: &'a dyn Fn(&Runtime) -> anyhow::Result<()>,
 }
@@ -75,7 +75,7 @@ impl Backend {
     }
 
     fn open_directory(config: &Config, hooks: OpenHooks<'_>) -> anyhow::Result<Backend> {
-        let OpenHooks { buffers, show, on_tokens, wait_for_network } = hooks;
+        let OpenHooks { buffers, show, on_entries, wait_for_network } = hooks;
 
         // Start the clock before the data is loaded, which can take a while.
         let clock = Clock::start();
@@ -102,9 +102,9 @@ impl Backend {
         let open_member = |joins, clock: Clock| {
             let libraries = Arc::<Libraries>::default();
             let replicated = Arc::clone(&libraries);
-            let on_tokens: OnTokens = Box::new(move |entries| {
+            let on_entries: OnEntries = Box::new(move |entries| {
                 replicated.adopt(entries);
-                on_tokens(entries);
+                on_entries(entries);
             });
 
             let opener = MemberOpener {
@@ -112,7 +112,7 @@ impl Backend {
                 engine: member_engine_config(config, buffers)?,
                 disk: Arc::clone(&disk),
                 options,
-                on_tokens,
+                on_entries,
                 show,
                 wait_for_network,
             };

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
-use kvd_cluster::{LibraryHistory, Tokens, libraries_in};
+use kvd_cluster::{LibraryHistory, ReplicatedEntries, libraries_in};
 use tracing::error;
 
 use self::catalog::Catalog;
@@ -75,7 +75,7 @@ impl Libraries {
     }
 
     /// Uses the libraries in a cluster's replicated entries.
-    pub(crate) fn adopt(&self, entries: &Tokens) {
+    pub(crate) fn adopt(&self, entries: &ReplicatedEntries) {
         let Some((next, _)) = libraries_in(entries).filter(|(next, _)| *next != *locked(&self.history)) else { return };
         match stored::replicated_libraries(entries) {
             Ok(catalog) => {

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvd_cluster::{Tokens, libraries_in};
+use kvd_cluster::{ReplicatedEntries, libraries_in};
 use kvd_files::{AtomicFile, sync_dir};
 
 use super::catalog::Catalog;
@@ -48,7 +48,7 @@ pub(crate) fn replicated_text(catalog: &Catalog) -> String {
 }
 
 /// Returns the libraries in a cluster's replicated entries.
-pub fn replicated_libraries(entries: &Tokens) -> anyhow::Result<Catalog> {
+pub fn replicated_libraries(entries: &ReplicatedEntries) -> anyhow::Result<Catalog> {
     let Some((_, text)) = libraries_in(entries) else { return Ok(Catalog::default()) };
     Catalog::decode(&STANDARD.decode(text)?)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvd_cluster::access_change;
+use kvd_cluster::EntryKind;
 use kvd_types::ReadOnly;
 
 use super::handle::Replicated;
@@ -21,7 +21,8 @@ impl Replicated {
     pub(crate) async fn set_read_only(&self, mode: Option<&ReadOnly>) -> Result<(), StoreError> {
         let receipt = self.receipt();
         receipt.leadership.ok_or(StoreError::NoLeader)?;
-        self.member.change_tokens(access_change(mode)).await?;
+        let value = mode.map(ReadOnly::encode);
+        self.member.change_entries(EntryKind::AccessMode.encode(value.as_deref())).await?;
         let position = self.local.engine().newest_position();
         // Only the leader that applied the entry knows which commits it admitted before that.
         if self.member.leadership() != receipt.leadership {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use kvd_cluster::{OnTokens, Peer, PeerPool, Recovered};
+use kvd_cluster::{OnEntries, Peer, PeerPool, Recovered};
 use kvd_config::Config;
 use kvd_engine::{Buffers, Engine, Loading};
 use kvd_journal::{Disk, Error, Options, RealDisk};
@@ -96,7 +96,7 @@ pub(crate) struct MemberOpener<'c> {
     pub engine: kvd_engine::Config,
     pub disk: Arc<dyn Disk>,
     pub options: Options,
-    pub on_tokens: OnTokens,
+    pub on_entries: OnEntries,
     /// Receives what the member is waiting for.
     pub show: &'c dyn Fn(&str),
     /// Waits on the given runtime until the network is ready for joining.
@@ -107,7 +107,7 @@ impl MemberOpener<'_> {
     /// Opens the store, joining the cluster first if needed. `joins` means that the directory has no data, except for
     /// leftovers of an interrupted start.
     pub(crate) fn open(self, now_ms: u64, joins: bool, report: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Member> {
-        let MemberOpener { config, engine, disk, options, on_tokens, show, wait_for_network } = self;
+        let MemberOpener { config, engine, disk, options, on_entries, show, wait_for_network } = self;
         let links = cluster_secret::links(config)?;
 
         let join = || {
@@ -132,6 +132,6 @@ impl MemberOpener<'_> {
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, report);
         let opened = opened.map_err(|error| explain_damage(error, &config.data_dir));
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
-        Member::start(opened, disk, links, config, on_tokens)
+        Member::start(opened, disk, links, config, on_entries)
     }
 }

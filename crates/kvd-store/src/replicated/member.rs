@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::BoxFuture;
-use kvd_cluster::{Cluster, ClusterError, Leader, Links, OnTokens, Peer, PeerPool, Settings, Tokens};
+use kvd_cluster::{Cluster, ClusterError, Leader, Links, OnEntries, Peer, PeerPool, ReplicatedEntries, Settings};
 use kvd_config::Config;
 use kvd_journal::Disk;
 use kvd_rest::body::{ClusterAnswer, ClusterMember};
@@ -32,8 +32,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits for a leader.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout for a token change. `kvd token` waits slightly longer.
-const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
+/// The timeout for a change of replicated entries. `kvd token` waits slightly longer.
+const ENTRIES_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The pause between attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -90,13 +90,13 @@ impl Member {
         disk: Arc<dyn Disk>,
         links: Links,
         config: &Config,
-        on_tokens: OnTokens,
+        on_entries: OnEntries,
     ) -> anyhow::Result<Member> {
         let runtime = runtime(if kvd_cluster::is_node(&member)? { NODE_THREADS } else { MEMBER_THREADS })?;
         let links = links.of(member.engine.epoch());
         let transport = Arc::new(PeerPool::new(links.clone(), None));
         let cluster =
-            runtime.block_on(Cluster::start(member, disk, transport, settings(config, NEWEST_BYTES), on_tokens))?;
+            runtime.block_on(Cluster::start(member, disk, transport, settings(config, NEWEST_BYTES), on_entries))?;
         cluster.set_shared_settings(config.shared_settings.clone());
         let member = Member::new(cluster, links, runtime.handle().clone());
         let is_forming = config.data_dir.join(FORMING_FILE).exists();
@@ -306,13 +306,13 @@ impl Member {
         &self.links
     }
 
-    /// Replicates a token change to all members. Fails if there is no leader or the outcome is unknown.
-    pub fn change_tokens(&self, tokens: Tokens) -> BoxFuture<'_, Result<(), StoreError>> {
+    /// Changes replicated entries on all members. Fails if there is no leader or the outcome is unknown.
+    pub fn change_entries(&self, changes: ReplicatedEntries) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             let cluster = Arc::clone(&self.cluster);
             // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
             // "outcome unknown".
-            let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
+            let changing = async move { tokio::time::timeout(ENTRIES_TIMEOUT, cluster.change_entries(changes)).await };
             match self.handle.spawn(self.cluster.delegate(changing)).await {
                 Ok(Ok(Ok(()))) => Ok(()),
                 Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(StoreError::NoLeader),

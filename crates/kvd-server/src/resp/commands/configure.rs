@@ -1,8 +1,4 @@
-//! Applies CONFIG SET.
-//!
-//! A cluster replicates changed settings in the same map as tokens, so they apply on every member. Each entry has a
-//! name that is invalid for a token and a TOML comment as its text, so an older member keeps the entry without treating
-//! it as a token.
+//! Applies CONFIG SET. A cluster stores the changed settings as replicated entries, so they apply on every member.
 
 use kvd_resp::error::RespError;
 use kvd_store::Access;
@@ -31,7 +27,7 @@ pub(crate) async fn configure(
             );
         }
         Some(member) => {
-            let changed = member.change_tokens(entries).await;
+            let changed = member.change_entries(entries).await;
             changed.map_err(|error| format!("ERR CONFIG SET was not confirmed by the cluster: {error}"))?;
         }
     }
@@ -43,15 +39,17 @@ pub(crate) async fn configure(
 
 #[cfg(test)]
 mod tests {
-    use crate::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY};
+    use crate::memory_settings::{MAX_ENTRY, POLICY_ENTRY};
     use crate::pubsub::channels::NOTIFY_ENTRY;
+    use kvd_cluster::EntryKind;
     use kvd_store::{check_name, parse_tokens};
 
     #[test]
     fn setting_is_not_parsed_as_token() {
         for (name, value) in [(NOTIFY_ENTRY, "KEg$"), (MAX_ENTRY, "100mb"), (POLICY_ENTRY, "noeviction")] {
-            assert!(check_name(name).is_err());
-            assert_eq!(parse_tokens(&format!("{COMMENT}{value}")).unwrap(), []);
+            let (name, text) = EntryKind::Setting(name).encode(Some(value)).pop_first().unwrap();
+            assert!(check_name(&name).is_err());
+            assert_eq!(parse_tokens(&text.unwrap()).unwrap(), []);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvd_cluster::Tokens as Agreed;
+use kvd_cluster::{EntryKind, ReplicatedEntries};
 use tracing::error;
 
 use super::file::{parse_tokens, to_text};
@@ -14,11 +14,11 @@ use super::{Token, Tokens};
 const IMPORTED: &str = "# imported\n";
 
 impl Tokens {
-    /// Returns the effective tokens: those in this file, overridden by the replicated changes in `agreed`.
-    pub(crate) fn effective(&self, agreed: &Agreed) -> Tokens {
+    /// Returns the effective tokens: those in this file, overridden by the replicated `entries`.
+    pub(crate) fn effective(&self, entries: &ReplicatedEntries) -> Tokens {
         let mut tokens = self.clone();
-        tokens.0.retain(|_, token| !agreed.contains_key(&token.name));
-        for text in agreed.values().flatten() {
+        tokens.0.retain(|_, token| !entries.contains_key(&token.name));
+        for text in entries.values().flatten() {
             let is_imported = text.starts_with(IMPORTED);
             let entry = |token: Token| (token.hash, Arc::new(Token { is_imported, ..token }));
             match parse_tokens(text) {
@@ -31,8 +31,8 @@ impl Tokens {
 }
 
 /// Returns the change to replicate in order to create `tokens`.
-pub fn created(tokens: &[Token]) -> Agreed {
-    tokens.iter().map(|token| (token.name.clone(), Some(replicated_text(token)))).collect()
+pub fn created(tokens: &[Token]) -> ReplicatedEntries {
+    tokens.iter().flat_map(|token| EntryKind::Token(&token.name).encode(Some(&replicated_text(token)))).collect()
 }
 
 fn replicated_text(token: &Token) -> String {
@@ -41,8 +41,8 @@ fn replicated_text(token: &Token) -> String {
 }
 
 /// Returns the change to replicate in order to revoke the token `name`.
-pub fn revoked(name: &str) -> Agreed {
-    Agreed::from([(name.to_owned(), None)])
+pub fn revoked(name: &str) -> ReplicatedEntries {
+    EntryKind::Token(name).encode(None)
 }
 
 #[cfg(test)]
@@ -56,22 +56,22 @@ mod tests {
     fn replicated_changes_override_the_token_file() {
         let token = |name: &str, hash| Token::new(name.to_owned(), [hash; 32], Grant::all(), None);
         let file = Tokens([token("a", 1), token("b", 2)].map(|token| (token.hash, Arc::new(token))).into());
-        let in_force = |agreed: &Agreed| {
-            let tokens = file.effective(agreed);
+        let in_force = |entries: &ReplicatedEntries| {
+            let tokens = file.effective(entries);
             let mut labels: Vec<_> = tokens.all().map(|token| format!("{}{}", token.name, token.hash[0])).collect();
             labels.sort();
             labels.join(" ")
         };
 
-        let mut agreed = revoked("a");
-        assert_eq!(in_force(&agreed), "b2");
+        let mut entries = revoked("a");
+        assert_eq!(in_force(&entries), "b2");
 
-        agreed.extend(created(&[token("a", 3), token("c", 4)]));
-        assert_eq!(in_force(&agreed), "a3 b2 c4");
+        entries.extend(created(&[token("a", 3), token("c", 4)]));
+        assert_eq!(in_force(&entries), "a3 b2 c4");
 
-        agreed.extend(revoked("c"));
-        agreed.extend(revoked("b"));
-        assert_eq!(in_force(&agreed), "a3");
+        entries.extend(revoked("c"));
+        entries.extend(revoked("b"));
+        assert_eq!(in_force(&entries), "a3");
     }
 
     #[test]
@@ -82,17 +82,17 @@ mod tests {
         assert!(text.lines().any(|line| line == "no_clear = true"), "{text}");
 
         let file = Tokens([(token.hash, Arc::new(token))].into());
-        let agreed = Agreed::from([("a".to_owned(), Some(text.replace("no_clear", "unknown")))]);
-        assert_eq!(file.effective(&agreed).all().count(), 0);
+        let entries = ReplicatedEntries::from([("a".to_owned(), Some(text.replace("no_clear", "unknown")))]);
+        assert_eq!(file.effective(&entries).all().count(), 0);
     }
 
     #[test]
     fn the_import_mark_is_replicated_without_a_new_field() {
         let unmarked = Token::new("a".to_owned(), [1; 32], Grant::all(), None);
         let imported = Token { is_imported: true, ..unmarked.clone() };
-        let agreed = created(std::slice::from_ref(&imported));
+        let entries = created(std::slice::from_ref(&imported));
 
-        assert_eq!(parse_tokens(agreed["a"].as_ref().unwrap()).unwrap(), [unmarked]);
-        assert_eq!(**Tokens::default().effective(&agreed).named("a").unwrap(), imported);
+        assert_eq!(parse_tokens(entries["a"].as_ref().unwrap()).unwrap(), [unmarked]);
+        assert_eq!(**Tokens::default().effective(&entries).named("a").unwrap(), imported);
     }
 }
