@@ -8,7 +8,7 @@
 //! | `sentinel` | The port on which Redis Sentinel clients find the leader |
 //! | `rest`, `resp` | REST and the Redis protocol |
 //! | `status` | The process's share of statistics, and the task that samples them |
-//! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
+//! | `state`, `live_settings` | The state that all threads share, and each worker's view of it |
 //! | `activity` | Request counts, latencies, hot keys and the slow log |
 //! | `time_slice` | How long a connection may run before the others |
 //! | `contention` | The queues in which writes wait for a script that keeps conflicting |
@@ -27,7 +27,6 @@ mod contention;
 mod functions;
 mod lifecycle;
 mod live_settings;
-mod memory_settings;
 mod net;
 mod network_wait;
 mod peer;
@@ -38,7 +37,6 @@ mod rest;
 mod script_log;
 mod sentinel;
 mod shutdown;
-mod slow_log_settings;
 mod state;
 mod status;
 mod time_slice;

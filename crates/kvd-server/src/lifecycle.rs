@@ -159,7 +159,7 @@ fn serve(
 
         // Apply the memory settings to the store, because the cluster may have overridden them while the store was
         // loading.
-        server.change_memory(|_| {});
+        server.change_settings(|_| {});
         backend.start_threads(config)?;
 
         let peers = tokio::select! {

@@ -1,81 +1,346 @@
-//! The settings of keyspace notifications and the slow log in a running server: the configured values, and the overrides
-//! from CONFIG SET.
+//! The settings that CONFIG SET can change in a running server: their configured values, and the overrides of those values.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kvd_cluster::{EntryKind, ReplicatedEntries};
-use kvd_config::{Config, SlowLog};
+use kvd_config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy, SLOW_LOG_ENTRIES_MAX, SlowLog};
 use kvd_resp::events::Events;
 use tracing::error;
 
-use crate::memory_settings::DEFAULT;
-use crate::pubsub::channels::NOTIFY_ENTRY;
-use crate::slow_log_settings::{self, ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY};
+/// The CONFIG SET value that removes an override and restores the configured value.
+const DEFAULT: &str = "default";
+
+/// A setting that CONFIG SET can change.
+pub(crate) struct Setting {
+    /// The name in kvd.toml and in a cluster's replicated entries.
+    pub(crate) name: &'static str,
+    redis_name: &'static str,
+    /// Parses a value in Redis's notation, and stores it. An invalid value changes nothing.
+    set: fn(&mut Values, &str) -> Result<(), String>,
+    differs: fn(&Values, &Values) -> bool,
+    skip: Skip,
+    /// Whether CONFIG SET accepts [`DEFAULT`].
+    accepts_default: bool,
+    /// Whether the previous override stays if the cluster replicates a value that this version cannot parse.
+    keeps_last_valid: bool,
+}
+
+/// When CONFIG SET has nothing to change. It then replicates nothing, and so also succeeds inside MULTI in a cluster.
+enum Skip {
+    Never,
+    /// The value is in effect on this server.
+    IfInEffect,
+    /// The value is in effect on all members. They can be configured differently, so only an override proves that.
+    IfInEffectEverywhere,
+}
+
+static SETTINGS: [Setting; 5] = [
+    Setting {
+        name: "memory.max",
+        redis_name: "maxmemory",
+        set: |values, text| parse_max(text).map(|bytes| values.memory.max = (bytes > 0).then_some(bytes)),
+        differs: |a, b| a.memory.max != b.memory.max,
+        skip: Skip::IfInEffectEverywhere,
+        accepts_default: true,
+        keeps_last_valid: true,
+    },
+    Setting {
+        name: "memory.policy",
+        redis_name: "maxmemory-policy",
+        set: |values, text| parse_policy(text).map(|policy| values.memory.policy = policy),
+        differs: |a, b| a.memory.policy != b.memory.policy,
+        skip: Skip::IfInEffectEverywhere,
+        accepts_default: true,
+        keeps_last_valid: true,
+    },
+    Setting {
+        name: "resp.notify",
+        redis_name: "notify-keyspace-events",
+        set: |values, text| text.parse().map(|events| values.events = events).map_err(str::to_owned),
+        differs: |a, b| a.events != b.events,
+        skip: Skip::IfInEffect,
+        accepts_default: false,
+        keeps_last_valid: false,
+    },
+    Setting {
+        name: "slow_log.threshold",
+        redis_name: "slowlog-log-slower-than",
+        set: |values, text| parse_threshold(text).map(|threshold| values.slow_log.threshold = threshold),
+        differs: |a, b| a.slow_log.threshold != b.slow_log.threshold,
+        skip: Skip::Never,
+        accepts_default: true,
+        keeps_last_valid: false,
+    },
+    Setting {
+        name: "slow_log.entries_max",
+        redis_name: "slowlog-max-len",
+        set: |values, text| parse_entries_max(text).map(|entries| values.slow_log.entries_max = entries),
+        differs: |a, b| a.slow_log.entries_max != b.slow_log.entries_max,
+        skip: Skip::Never,
+        accepts_default: true,
+        keeps_last_valid: false,
+    },
+];
+
+impl Setting {
+    pub(crate) fn with_redis_name(name: &[u8]) -> Option<&'static Setting> {
+        SETTINGS.iter().find(|setting| name.eq_ignore_ascii_case(setting.redis_name.as_bytes()))
+    }
+}
+
+/// A value for each [`Setting`].
+#[derive(Clone)]
+pub(crate) struct Values {
+    pub(crate) memory: Memory,
+    pub(crate) events: Events,
+    pub(crate) slow_log: SlowLog,
+}
 
 pub(crate) struct LiveSettings {
-    configured_events: Events,
-    configured_slow_log: SlowLog,
-    overrides: ReplicatedEntries,
+    configured: Values,
+    /// The valid values from CONFIG SET, by the name of the setting.
+    overrides: BTreeMap<&'static str, String>,
+    /// The configured values with the overrides applied.
+    current: Values,
+    uncapped_inbound_bytes_max: usize,
 }
 
 impl LiveSettings {
     pub(crate) fn new(config: &Config) -> LiveSettings {
+        let configured = Values { memory: config.memory.clone(), events: config.notify, slow_log: config.slow_log };
         LiveSettings {
-            configured_events: config.notify,
-            configured_slow_log: config.slow_log,
-            overrides: ReplicatedEntries::new(),
+            current: configured.clone(),
+            configured,
+            overrides: BTreeMap::new(),
+            uncapped_inbound_bytes_max: config.uncapped_inbound_bytes_max,
         }
     }
 
-    /// Returns the keyspace notifications that are in effect.
-    pub(crate) fn events(&self) -> Events {
-        let Some(text) = EntryKind::Setting(NOTIFY_ENTRY).decode(&self.overrides) else {
-            return self.configured_events;
-        };
-        text.parse().unwrap_or_else(|reason| {
-            error!("this version cannot apply the cluster's notify-keyspace-events setting: {reason}");
-            self.configured_events
-        })
+    /// Returns the values that are in effect.
+    pub(crate) fn current(&self) -> &Values {
+        &self.current
     }
 
-    /// Returns the settings of the slow log that are in effect.
-    pub(crate) fn slow_log(&self) -> SlowLog {
-        let mut settings = self.configured_slow_log;
-        slow_log_settings::adopt(&mut settings, &self.overrides, self.configured_slow_log);
-        settings
+    /// Returns the limit for all request bodies together.
+    pub(crate) fn inbound_bytes_max(&self) -> usize {
+        self.uncapped_inbound_bytes_max.min(self.current.memory.inbound_bytes_max())
     }
 
     /// Returns the names of the settings to which CONFIG SET has given another value than the configured one.
-    pub(crate) fn overridden(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let slow_log = self.slow_log();
-        let events = (self.events() != self.configured_events).then_some("resp.notify");
-        let threshold = (slow_log.threshold != self.configured_slow_log.threshold).then_some("slow_log.threshold");
-        let entries = (slow_log.entries_max != self.configured_slow_log.entries_max).then_some("slow_log.entries_max");
-        [events, threshold, entries].into_iter().flatten()
+    pub(crate) fn overridden(&self) -> Vec<&'static str> {
+        let overridden = SETTINGS.iter().filter(|setting| (setting.differs)(&self.current, &self.configured));
+        overridden.map(|setting| setting.name).collect()
+    }
+
+    /// Validates a value of CONFIG SET, and returns whether it must be applied.
+    pub(crate) fn is_change(&self, setting: &Setting, text: &str, is_member: bool) -> Result<bool, String> {
+        let has_override = self.overrides.contains_key(setting.name);
+        if setting.accepts_default && text.eq_ignore_ascii_case(DEFAULT) {
+            return Ok(has_override || matches!(setting.skip, Skip::Never));
+        }
+
+        let mut next = self.current.clone();
+        (setting.set)(&mut next, text)?;
+        let differs = (setting.differs)(&self.current, &next);
+
+        Ok(match setting.skip {
+            Skip::Never => true,
+            Skip::IfInEffect => differs,
+            Skip::IfInEffectEverywhere => differs || (is_member && !has_override),
+        })
     }
 
     /// Applies the overrides found in `entries`.
     pub(crate) fn adopt(&mut self, entries: &ReplicatedEntries) {
-        for entry in [NOTIFY_ENTRY, THRESHOLD_ENTRY, ENTRIES_MAX_ENTRY] {
-            let kind = EntryKind::Setting(entry);
-            let Some(text) = kind.decode(entries) else { continue };
-            let value = (!text.eq_ignore_ascii_case(DEFAULT)).then_some(&*text);
-            self.overrides.extend(kind.encode(value));
+        for setting in &SETTINGS {
+            let Some(text) = EntryKind::Setting(setting.name).decode(entries) else { continue };
+            if text.eq_ignore_ascii_case(DEFAULT) {
+                self.overrides.remove(setting.name);
+            } else if let Err(reason) = (setting.set)(&mut self.current, &text) {
+                error!("this version cannot apply the cluster's {} setting: {reason}", setting.redis_name);
+                if !setting.keeps_last_valid {
+                    self.overrides.remove(setting.name);
+                }
+            } else {
+                self.overrides.insert(setting.name, text.into_owned());
+            }
         }
+        self.update_current();
     }
 
     /// Applies a reloaded configuration. A setting that has changed replaces its override, except in a cluster.
     pub(crate) fn reload(&mut self, config: &Config, is_member: bool) {
-        let changes = [
-            (NOTIFY_ENTRY, self.configured_events != config.notify),
-            (THRESHOLD_ENTRY, self.configured_slow_log.threshold != config.slow_log.threshold),
-            (ENTRIES_MAX_ENTRY, self.configured_slow_log.entries_max != config.slow_log.entries_max),
-        ];
-        for (entry, has_changed) in changes {
-            if has_changed && !is_member {
-                self.overrides.extend(EntryKind::Setting(entry).encode(None));
+        let previous = std::mem::replace(self, LiveSettings::new(config));
+        self.overrides = previous.overrides;
+        for setting in &SETTINGS {
+            if !is_member && (setting.differs)(&previous.configured, &self.configured) {
+                self.overrides.remove(setting.name);
             }
         }
+        self.update_current();
+    }
 
-        self.configured_events = config.notify;
-        self.configured_slow_log = config.slow_log;
+    fn update_current(&mut self) {
+        self.current = self.configured.clone();
+        for setting in &SETTINGS {
+            if let Some(text) = self.overrides.get(setting.name) {
+                (setting.set)(&mut self.current, text).expect("only valid overrides are stored");
+            }
+        }
+    }
+}
+
+/// Parses a value of `maxmemory` with Redis' units, in which `k` is 1000 and `kb` is 1024.
+fn parse_max(text: &str) -> Result<usize, String> {
+    const UNITS: [(&str, usize); 8] = [
+        ("", 1),
+        ("b", 1),
+        ("k", 1_000),
+        ("kb", 1 << 10),
+        ("m", 1_000_000),
+        ("mb", 1 << 20),
+        ("g", 1_000_000_000),
+        ("gb", 1 << 30),
+    ];
+
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let factor = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
+    let bytes = factor.and_then(|(_, factor)| digits.parse::<usize>().ok()?.checked_mul(*factor));
+    match bytes.filter(|bytes| i64::try_from(*bytes).is_ok()) {
+        None => Err(format!(
+            "argument must be a memory value: a whole number of bytes with an optional unit (k, kb, m, mb, g or gb), 0 for \
+             no limit, or {DEFAULT}; a percentage works only in memory.max and --max-memory"
+        )),
+        Some(bytes @ 1..MEMORY_BYTES_MIN) => {
+            Err(format!("expected at least 1mb, or 0 for no limit, found {bytes} bytes"))
+        }
+        Some(bytes) => Ok(bytes),
+    }
+}
+
+/// Parses a value of `maxmemory-policy`.
+fn parse_policy(text: &str) -> Result<MemoryPolicy, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "noeviction" => Ok(MemoryPolicy::Reject),
+        "allkeys-lfu" | "allkeys-lru" | "allkeys-random" => Ok(MemoryPolicy::Evict),
+        "volatile-lfu" | "volatile-lru" | "volatile-random" | "volatile-ttl" => Ok(MemoryPolicy::Volatile),
+        _ => {
+            Err("argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
+                  allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
+                .to_owned())
+        }
+    }
+}
+
+/// Parses a value of `slowlog-log-slower-than`. Returns `None` if the value turns the log off.
+fn parse_threshold(text: &str) -> Result<Option<Duration>, String> {
+    match text.parse::<i64>() {
+        Ok(us @ -1..) => Ok(u64::try_from(us).ok().map(Duration::from_micros)),
+        _ => Err(format!("expected a number of microseconds, -1 to turn the slow log off, or {DEFAULT}")),
+    }
+}
+
+/// Parses a value of `slowlog-max-len`.
+fn parse_entries_max(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(entries @ ..=SLOW_LOG_ENTRIES_MAX) => Ok(entries),
+        _ => Err(format!("expected a number from 0 to {SLOW_LOG_ENTRIES_MAX}, or {DEFAULT}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IS_MEMBER: bool = true;
+
+    /// Returns the settings of a server that has 100 MiB of memory and otherwise the defaults.
+    fn settings() -> LiveSettings {
+        let memory = Memory { max: Some(100 << 20), policy: MemoryPolicy::Reject };
+        let values = Values { memory, events: Events::default(), slow_log: SlowLog::default() };
+        LiveSettings {
+            configured: values.clone(),
+            current: values,
+            overrides: BTreeMap::new(),
+            uncapped_inbound_bytes_max: 0,
+        }
+    }
+
+    fn adopt(settings: &mut LiveSettings, name: &str, text: &str) {
+        settings.adopt(&EntryKind::Setting(name).encode(Some(text)));
+    }
+
+    #[test]
+    fn config_set_skips_only_the_values_that_change_nothing() {
+        for (redis_name, overriding, text, is_member, is_change) in [
+            ("maxmemory", None, "100mb", !IS_MEMBER, false),
+            ("maxmemory", None, "100mb", IS_MEMBER, true),
+            ("maxmemory", None, "0", !IS_MEMBER, true),
+            ("maxmemory", None, "default", IS_MEMBER, false),
+            ("maxmemory", Some("100mb"), "DEFAULT", !IS_MEMBER, true),
+            ("maxmemory", Some("1gb"), "1024mb", IS_MEMBER, false),
+            ("maxmemory-policy", None, "noeviction", IS_MEMBER, true),
+            ("maxmemory-policy", Some("allkeys-lru"), "allkeys-lfu", IS_MEMBER, false),
+            ("notify-keyspace-events", None, "", IS_MEMBER, false),
+            ("notify-keyspace-events", Some("Ex"), "", IS_MEMBER, true),
+            ("slowlog-max-len", Some("5"), "5", !IS_MEMBER, true),
+            ("slowlog-log-slower-than", None, "default", !IS_MEMBER, true),
+        ] {
+            let setting = Setting::with_redis_name(redis_name.as_bytes()).unwrap();
+            let mut settings = settings();
+            settings.adopt(&EntryKind::Setting(setting.name).encode(overriding));
+
+            assert_eq!(
+                settings.is_change(setting, text, is_member),
+                Ok(is_change),
+                "{redis_name} {overriding:?} {text}"
+            );
+        }
+    }
+
+    /// The names are also those of the replicated entries, so they must never change.
+    #[test]
+    fn an_unknown_replicated_value_keeps_only_an_override_of_memory() {
+        for (name, text, is_kept) in [
+            ("memory.max", "1gb", true),
+            ("memory.policy", "allkeys-lfu", true),
+            ("resp.notify", "Ex", false),
+            ("slow_log.threshold", "-1", false),
+            ("slow_log.entries_max", "5", false),
+        ] {
+            let mut settings = settings();
+            adopt(&mut settings, name, text);
+            adopt(&mut settings, "unknown.setting", text);
+            assert_eq!(settings.overridden(), [name]);
+
+            adopt(&mut settings, name, "?");
+            assert_eq!(settings.overridden() == [name], is_kept, "{name}");
+        }
+    }
+
+    #[test]
+    fn memory_values_use_the_units_of_redis() {
+        for (text, bytes) in [("0", 0), ("2000k", 2_000_000), ("100MB", 100 << 20), ("2m", 2_000_000), ("1Gb", 1 << 30)]
+        {
+            assert_eq!(parse_max(text), Ok(bytes), "{text}");
+        }
+
+        for text in ["", "mb", "-1", "+2mb", "1.5gb", "50%", "1 gb", "1", "99999999999gb", "18446744073709551615"] {
+            assert!(parse_max(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_accepted_memory_value_is_a_valid_limit() {
+        const PIECES: [&str; 11] = ["", "0", "1", "4294967296", "k", "M", "g", "b", "-", " ", "é"];
+        for number in 0..PIECES.len().pow(4) {
+            let text: String =
+                (0..4).map(|position| PIECES[number / PIECES.len().pow(position) % PIECES.len()]).collect();
+            if let Ok(bytes) = parse_max(&text) {
+                assert!(bytes == 0 || bytes >= MEMORY_BYTES_MIN, "{text}");
+                assert_eq!(parse_max(&bytes.to_string()), Ok(bytes), "{text}");
+            }
+        }
     }
 }

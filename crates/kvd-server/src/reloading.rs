@@ -56,7 +56,7 @@ pub(crate) async fn serve(
             files = new_files;
             current = config.clone();
             stop_timeout.set(config.stop_timeout);
-            Ok(server.overridden_settings())
+            Ok(server.live_settings().overridden())
         });
         let outcome = outcome.await.map_err(|error| format!("{error:#}"));
 

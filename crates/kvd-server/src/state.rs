@@ -23,8 +23,7 @@ use tokio::time::Instant;
 
 use crate::activity::{Activity, Recorder};
 use crate::contention::ContentionQueue;
-use crate::live_settings::LiveSettings;
-use crate::memory_settings::MemorySettings;
+use crate::live_settings::{LiveSettings, Values};
 use crate::net::holders::Holders;
 use crate::net::inquiries::Inquiries;
 use crate::net::tls::Tls;
@@ -61,7 +60,6 @@ pub(crate) struct ServerState {
     pub(crate) channels: Arc<Channels>,
     /// Gives priority to jobs that conflict repeatedly.
     pub(crate) contention: ContentionQueue,
-    memory: Mutex<MemorySettings>,
     /// The size of the largest request, which follows the memory settings.
     request_bytes_max: AtomicUsize,
     /// The number of open connections per worker.
@@ -145,7 +143,6 @@ impl ServerState {
             },
             tls: ArcSwapOption::from_pointee(tls),
             channels: Arc::new(Channels::new(config, &BUFFERS)),
-            memory: Mutex::new(MemorySettings::new(config)),
             request_bytes_max: config.limits.inbound_bytes_max.into(),
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
             holders: Holders::new(config.workers),
@@ -203,8 +200,7 @@ impl ServerState {
         }
         self.tls.store(tls.map(Arc::new));
         locked(&self.listed_settings).clone_from(&config.listed_settings);
-        self.change_memory(|settings| settings.reload(config, self.member().is_some()));
-        self.change_live_settings(|settings| settings.reload(config, self.member().is_some()));
+        self.change_settings(|settings| settings.reload(config, self.member().is_some()));
         if let Some(backend) = self.backend.get() {
             backend.adopt(config);
         }
@@ -218,36 +214,23 @@ impl ServerState {
 
     /// Applies the settings in `entries` that were overridden with CONFIG SET.
     pub(crate) fn override_settings(&self, entries: &ReplicatedEntries) {
-        self.change_live_settings(|settings| settings.adopt(entries));
-        self.change_memory(|settings| settings.adopt(entries));
+        self.change_settings(|settings| settings.adopt(entries));
     }
 
-    /// Returns the names of the settings to which CONFIG SET has given another value than the configured one.
-    pub(crate) fn overridden_settings(&self) -> Vec<&'static str> {
-        let memory = self.memory_settings().overridden();
-        memory.chain(locked(&self.live_settings).overridden()).collect()
+    pub(crate) fn live_settings(&self) -> MutexGuard<'_, LiveSettings> {
+        locked(&self.live_settings)
     }
 
-    fn change_live_settings(&self, change: impl FnOnce(&mut LiveSettings)) {
-        // Hold the lock until the function returns, so that concurrent changes are applied in order.
-        let mut settings = locked(&self.live_settings);
+    /// Changes the live settings, and applies them to notifications, the slow log, the store and the memory budgets.
+    pub(crate) fn change_settings(&self, change: impl FnOnce(&mut LiveSettings)) {
+        // Hold the lock until the function returns, so that concurrent changes are applied everywhere in the same order.
+        let mut settings = self.live_settings();
         change(&mut settings);
 
-        *locked(&self.channels.events) = settings.events();
-        self.activity.slow_log.change_settings(|slow_log| *slow_log = settings.slow_log());
-    }
+        let Values { memory, events, slow_log } = settings.current();
+        *locked(&self.channels.events) = *events;
+        self.activity.slow_log.set_settings(*slow_log);
 
-    pub(crate) fn memory_settings(&self) -> MutexGuard<'_, MemorySettings> {
-        locked(&self.memory)
-    }
-
-    /// Changes the memory settings, and applies them to the store and to all budgets that derive from them.
-    pub(crate) fn change_memory(&self, change: impl FnOnce(&mut MemorySettings)) {
-        // Hold the lock until the function returns, so that concurrent changes are applied to all budgets in the same order.
-        let mut settings = self.memory_settings();
-        change(&mut settings);
-
-        let memory = settings.current();
         self.request_bytes_max.store(settings.inbound_bytes_max(), Ordering::Relaxed); // Relaxed: only a size
         CLIENTS.set_shared_bytes_max(settings.inbound_bytes_max());
         kvd_store::heap::change(|heap| {
@@ -256,7 +239,7 @@ impl ServerState {
         });
         self.channels.mailboxes.set_memory_bytes_max(memory.bytes_max());
         if let Some(backend) = self.backend.get() {
-            backend.set_memory(&memory);
+            backend.set_memory(memory);
         }
     }
 

@@ -110,9 +110,9 @@ impl SlowLog {
         locked(&self.log).settings
     }
 
-    pub(crate) fn change_settings(&self, change: impl FnOnce(&mut Settings)) {
+    pub(crate) fn set_settings(&self, new: Settings) {
         let Log { settings, entries, .. } = &mut *locked(&self.log);
-        change(settings);
+        *settings = new;
         entries.truncate(settings.entries_max);
         // Relaxed: the lock orders the writes to the threshold
         self.threshold_us.0.store(threshold_us(settings.threshold), Ordering::Relaxed);

@@ -20,9 +20,6 @@ use kvd_types::Effect;
 
 use super::mailbox::{Content, Mailbox, Mailboxes, PushSender};
 
-/// The name of `notify-keyspace-events` in a cluster's replicated settings.
-pub(crate) const NOTIFY_ENTRY: &str = "resp.notify";
-
 /// The number of independently locked tables for each kind of channel.
 const STRIPES: usize = 64;
 

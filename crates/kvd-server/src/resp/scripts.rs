@@ -31,7 +31,7 @@ const CODE_BYTES_MAX: u64 = 256 << 20;
 
 /// Returns the memory in which all threads together keep compiled scripts and libraries.
 pub(crate) fn code_bytes_max(server: &ServerState) -> usize {
-    let memory_bytes_max = server.memory_settings().current().bytes_max();
+    let memory_bytes_max = server.live_settings().current().memory.bytes_max();
     (memory_bytes_max / CODE_MEMORY_SHARE).clamp(CODE_BYTES_MIN, CODE_BYTES_MAX) as usize
 }
 

@@ -1,19 +1,16 @@
-//! CONFIG GET, and the validation of CONFIG SET. `maxmemory`, `maxmemory-policy`, `notify-keyspace-events` and the settings of
-//! the slow log can change. Any other setting can only be set to its current value.
+//! CONFIG GET, and the validation of CONFIG SET. The settings in `live_settings` can change. Any other setting
+//! can only be set to its current value.
 
 use kvd_cluster::{EntryKind, ReplicatedEntries};
 use kvd_engine::MemoryPolicy;
 use kvd_redis::glob;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
-use kvd_resp::events::Events;
 use kvd_store::AuditSubject;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 
-use crate::memory_settings::{MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
-use crate::pubsub::channels::NOTIFY_ENTRY;
-use crate::slow_log_settings::{ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY, parse_entries_max, parse_threshold};
+use crate::live_settings::Setting;
 use crate::state::ServerState;
 
 /// Returns the name of the Redis eviction policy that is closest to kvd's memory policy.
@@ -79,8 +76,6 @@ pub(crate) fn get(output: &mut Output, server: &ServerState, patterns: &[&[u8]])
 pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<ReplicatedEntries, RespError> {
     let mut entries = ReplicatedEntries::new();
     let settings = settings(server);
-    // Cluster members can be configured differently, so a value is known to apply on all members only if it is in the
-    // replicated settings.
     let is_member = server.member().is_some();
 
     for (index, (name, value)) in pairs.iter().enumerate() {
@@ -96,36 +91,14 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Repl
             return Err(failed("duplicate parameter"));
         }
 
-        let text = String::from_utf8_lossy(value);
-        let changed = match &name.to_ascii_lowercase()[..] {
-            b"notify-keyspace-events" => {
-                let events: Events = text.parse().map_err(failed)?;
-                (events != server.channels.events()).then_some(NOTIFY_ENTRY)
+        if let Some(setting) = Setting::with_redis_name(name) {
+            let text = String::from_utf8_lossy(value);
+            if server.live_settings().is_change(setting, &text, is_member).map_err(|reason| failed(&reason))? {
+                entries.extend(EntryKind::Setting(setting.name).encode(Some(&text)));
             }
-            b"maxmemory" => {
-                let max = parse_max(&text).map_err(|reason| failed(&reason))?;
-                let memory = server.memory_settings();
-                let is_in_effect = !is_member && max == Some(memory.current().max.unwrap_or(0));
-                (max != memory.max && !is_in_effect).then_some(MAX_ENTRY)
-            }
-            b"maxmemory-policy" => {
-                let policy = parse_policy(&text).map_err(|reason| failed(&reason))?;
-                let memory = server.memory_settings();
-                let is_in_effect = !is_member && policy == Some(memory.current().policy);
-                (policy != memory.policy && !is_in_effect).then_some(POLICY_ENTRY)
-            }
-            b"slowlog-log-slower-than" => {
-                parse_threshold(&text, server.config.slow_log).map_err(|reason| failed(&reason))?;
-                Some(THRESHOLD_ENTRY)
-            }
-            b"slowlog-max-len" => {
-                parse_entries_max(&text, server.config.slow_log).map_err(|reason| failed(&reason))?;
-                Some(ENTRIES_MAX_ENTRY)
-            }
-            _ if current.as_bytes() == *value => None,
-            _ => return Err(failed("can't set immutable config")),
-        };
-        entries.extend(changed.into_iter().flat_map(|name| EntryKind::Setting(name).encode(Some(&text))));
+        } else if current.as_bytes() != *value {
+            return Err(failed("can't set immutable config"));
+        }
     }
     Ok(entries)
 }

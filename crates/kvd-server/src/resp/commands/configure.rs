@@ -39,14 +39,12 @@ pub(crate) async fn configure(
 
 #[cfg(test)]
 mod tests {
-    use crate::memory_settings::{MAX_ENTRY, POLICY_ENTRY};
-    use crate::pubsub::channels::NOTIFY_ENTRY;
     use kvd_cluster::EntryKind;
     use kvd_store::{check_name, parse_tokens};
 
     #[test]
     fn setting_is_not_parsed_as_token() {
-        for (name, value) in [(NOTIFY_ENTRY, "KEg$"), (MAX_ENTRY, "100mb"), (POLICY_ENTRY, "noeviction")] {
+        for (name, value) in [("resp.notify", "KEg$"), ("memory.max", "100mb"), ("memory.policy", "noeviction")] {
             let (name, text) = EntryKind::Setting(name).encode(Some(value)).pop_first().unwrap();
             assert!(check_name(&name).is_err());
             assert_eq!(parse_tokens(&text.unwrap()).unwrap(), []);

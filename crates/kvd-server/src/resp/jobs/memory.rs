@@ -30,7 +30,7 @@ impl LuaMemory {
     pub(crate) fn first(server: &ServerState) -> LuaMemory {
         match server.config.script_bytes_max {
             Some(share_bytes) => LuaMemory { shares: 1, has_grown: false, shares_max: 1, share_bytes },
-            None => LuaMemory::first_shared(server.memory_settings().current().bytes_max()),
+            None => LuaMemory::first_shared(server.live_settings().current().memory.bytes_max()),
         }
     }
 
