@@ -2,6 +2,8 @@
 //!
 //! A [`Collection`] is one immutable version. A [`Draft`] turns it into the next version, and records the edits that it
 //! makes. Replaying those edits on the same version gives the same members, so the journal stores only the edits.
+//!
+//! This crate is internal to kvd. Only the items that `kvd-client` exports are stable.
 
 mod account;
 mod bulk;

@@ -11,7 +11,7 @@ use super::code::{BAD_QUERY, UNHEALTHY};
 use super::problem::Problem;
 use super::response::{Response, ResponseBuilder};
 
-/// The route for statistics whose data and operation counts cover all members. Its parser returns `RequestKind::Stats`.
+/// The route for statistics whose data and operation counts cover all members.
 pub const TOTALS_PATH: &str = "/v1/stats/totals";
 
 /// A request about the recent activity of one server.

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use http::Method;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::body::{Base64, Format};
 use crate::code::INVALID_ITEM;
 use crate::problem::Problem;
-use crate::request::RequestHead;
 use crate::response::{Response, ResponseBuilder};
 
 pub const PATH: &str = "/v1/functions";
@@ -66,17 +64,6 @@ pub enum FunctionsRequest {
     Set,
     /// Add libraries, and replace those with the same names.
     Add,
-}
-
-impl FunctionsRequest {
-    /// Returns the operation of a request that has been parsed, or `None` if it has another path.
-    pub fn of(head: &RequestHead<'_>) -> Option<FunctionsRequest> {
-        (head.path == PATH).then_some(match *head.method {
-            Method::PUT => FunctionsRequest::Set,
-            Method::POST => FunctionsRequest::Add,
-            _ => FunctionsRequest::List,
-        })
-    }
 }
 
 impl ResponseBuilder {

@@ -7,6 +7,8 @@
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
 //! cross-site browser requests, `cors` serves the allowed ones, and `caching` sets `Cache-Control`. `console` recognizes
 //! requests for the web console.
+//!
+//! This crate is internal to kvd. Only the items that `kvd-client` exports are stable.
 
 pub mod access;
 #[warn(missing_docs)]

@@ -111,8 +111,12 @@ pub enum RequestKind<'a> {
     Redis(RedisRequest),
     /// `POST /v1/redis/subscribe/{names}` or `POST /v1/redis/psubscribe/{names}`
     Subscribe(Subscription),
-    /// `GET /v1/stats` or `GET /v1/stats/totals`
+    /// A request to `/v1/functions`, with any new libraries in the body.
+    Functions(crate::functions::FunctionsRequest),
+    /// `GET /v1/stats`
     Stats,
+    /// `GET /v1/stats/totals`
+    Totals,
     /// `GET /metrics`
     Metrics,
     /// A request about recent activity, with the ID of the member that `?member=` selects.

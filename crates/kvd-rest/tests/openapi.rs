@@ -43,7 +43,7 @@ fn target(method: &Method, path: &str) -> String {
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
 const OPERATIONS: [&str; 48] = [
-    // The routes of `/v1/functions` have this kind.
+    // The routes of `/v1/functions` are listed under this name.
     "options",
     "redis",
     "access",

@@ -221,6 +221,20 @@ fn unknown_route_is_not_reported_as_a_missing_key() {
 }
 
 #[test]
+fn functions_and_totals_have_their_own_kinds() {
+    for (line, kind) in [
+        ("GET /v1/functions", "Functions(List)"),
+        ("HEAD /v1/functions", "Functions(List)"),
+        ("PUT /v1/functions", "Functions(Set)"),
+        ("POST /v1/functions", "Functions(Add)"),
+        ("GET /v1/stats", "Stats"),
+        ("GET /v1/stats/totals", "Totals"),
+    ] {
+        with_request(line, &[], |request| assert_eq!(format!("{:?}", request.unwrap().operation), kind, "{line}"));
+    }
+}
+
+#[test]
 fn options_asterisk_lists_the_supported_methods() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();

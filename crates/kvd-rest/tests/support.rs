@@ -84,7 +84,7 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Activity(ActivityRequest::Clients(_), _) => "clients",
         RequestKind::Activity(ActivityRequest::CloseClient(_), _) => "close client",
         RequestKind::Watch(_) => "watch",
-        RequestKind::Stats => "stats",
+        RequestKind::Stats | RequestKind::Totals => "stats",
         RequestKind::Metrics => "metrics",
         RequestKind::Activity(ActivityRequest::Samples(_), _) => "samples",
         RequestKind::Activity(ActivityRequest::Popular(_), _) => "popular",
@@ -110,7 +110,7 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Export(_) => "export",
         RequestKind::Import(..) => "import",
         RequestKind::OpenApi => "openapi",
-        RequestKind::Options => "options",
+        RequestKind::Options | RequestKind::Functions(_) => "options",
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! rustls verifies certificate chains and signatures. This crate only loads the files, and parses the certificate
 //! fields that rustls does not expose.
+//!
+//! This crate is internal to kvd. Only the items that `kvd-client` exports are stable.
 
 mod certificate;
 mod identity;

@@ -20,6 +20,8 @@
 //!
 //! **Compact.** A leaf is one allocation of at most 1 KiB, and stores the common prefix of its keys once. A larger pair has
 //! a leaf of its own, which edits of other pairs do not copy.
+//!
+//! This crate is internal to kvd. Only the items that `kvd-client` exports are stable.
 
 mod block;
 mod buffer;

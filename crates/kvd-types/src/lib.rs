@@ -7,6 +7,8 @@
 //! | [`Reply`] | the result of a successful command | `reply` |
 //!
 //! Nothing in this crate does I/O, starts a thread, or reads a clock.
+//!
+//! This crate is internal to kvd. Only the items that `kvd-client` exports are stable.
 
 #![warn(missing_docs)]
 

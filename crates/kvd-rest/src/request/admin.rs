@@ -1,9 +1,12 @@
 //! Parsers for the status and administration routes.
 
+use http::Method;
+
 use super::{Read, RequestKind, RouteInput};
 use crate::activity::ActivityRequest;
 use crate::body::Format;
 use crate::code::BAD_QUERY;
+use crate::functions::FunctionsRequest;
 use crate::problem::Problem;
 use crate::query::{Query, digits};
 
@@ -14,6 +17,11 @@ const ENTRIES_MAX: usize = 10_000;
 pub(super) fn stats<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
     Ok(RequestKind::Stats)
+}
+
+pub(super) fn totals<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    Ok(RequestKind::Totals)
 }
 
 pub(super) fn info<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -64,10 +72,12 @@ pub(super) fn set_access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(RequestKind::SetAccess)
 }
 
-/// Returns a kind that has no effect, because a new variant of the exhaustive `RequestKind` would break released programs. The
-/// server gets the operation from `FunctionsRequest::of`.
-pub(super) fn functions<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(RequestKind::Options)
+pub(super) fn functions<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(RequestKind::Functions(match *input.method {
+        Method::PUT => FunctionsRequest::Set,
+        Method::POST => FunctionsRequest::Add,
+        _ => FunctionsRequest::List,
+    }))
 }
 
 pub(super) fn whoami<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {

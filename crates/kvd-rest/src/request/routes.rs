@@ -280,7 +280,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact(crate::activity::TOTALS_PATH),
-        endpoints: &[endpoint(Method::GET, "totals", "show statistics with the totals of all members", admin::stats)
+        endpoints: &[endpoint(Method::GET, "totals", "show statistics with the totals of all members", admin::totals)
             .local()
             .success_responses(&[done("Stats")], &[])],
     },

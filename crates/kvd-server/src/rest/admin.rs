@@ -132,7 +132,7 @@ pub(super) async fn serve(
             server.reload_requests.send(responder).map_err(|_| Problem::stopping())?;
             builder.reloaded(result.await.map_err(|_| Problem::stopping())?.map_err(Problem::bad_configuration)?)
         }
-        other => unreachable!("`dispatch` handles operations on keys: {other:?}"),
+        other => unreachable!("`dispatch` passes this operation to another module: {other:?}"),
     };
 
     if let Some(bytes_max) = report_bytes_max {

@@ -11,10 +11,8 @@ use http::header::CONNECTION;
 use http::{HeaderValue, Version};
 use http_body_util::Either;
 use hyper::body::Body;
-use kvd_rest::activity::TOTALS_PATH;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
-use kvd_rest::functions::FunctionsRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::needs_error_field;
@@ -215,22 +213,18 @@ async fn answer(
     // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
         // Waiting for other members must not fill this member's slow log with the polls of a dashboard.
-        let is_totals = matches!(request.operation, RequestKind::Stats) && head.path == TOTALS_PATH;
-        if is_totals || matches!(request.operation, RequestKind::Activity(_, Some(_))) {
+        if matches!(request.operation, RequestKind::Totals | RequestKind::Activity(_, Some(_))) {
             connection.timing.discard();
         }
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
-        if is_totals {
-            let serve = || totals::serve(service, &request.response_builder, &principal, caller);
-            return Ok(boxed(serve).await?.map(buffered));
-        }
         let body = (incoming, &**connection.timer);
-        if let Some(operation) = FunctionsRequest::of(head) {
-            let serve = || functions::serve(service, operation, &request, body, principal);
-            return Ok(boxed(serve).await?.map(buffered));
-        }
-        let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
-        return Ok(Box::pin(response).await?.map(buffered));
+        let builder = &request.response_builder;
+        let response = match request.operation {
+            RequestKind::Totals => boxed(|| totals::serve(service, builder, &principal, caller)).await,
+            RequestKind::Functions(kind) => boxed(|| functions::serve(service, kind, &request, body, principal)).await,
+            operation => Box::pin(admin::serve(service, operation, builder, body, principal, caller)).await,
+        };
+        return Ok(response?.map(buffered));
     }
 
     let Some(store) = store.filter(|store| store.is_ready()) else {
