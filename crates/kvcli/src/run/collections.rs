@@ -23,10 +23,6 @@ pub(super) fn members(
     name: Option<Vec<u8>>,
     arguments: &Members,
 ) -> Result<Exit, Failure> {
-    if arguments.rev.is_some() {
-        client.require_no_tx("reading an old version")?;
-    }
-
     let mut options = MemberOptions::default();
     options.name = name;
     options.revision = arguments.rev.map(Revision);
@@ -164,10 +160,6 @@ pub(super) fn pop(
     arguments: &Pop,
     options: &PopOptions,
 ) -> Result<Exit, Failure> {
-    if arguments.wait.is_some() {
-        client.require_no_tx("waiting for an element")?;
-    }
-
     let popped = client.pop_with(key, options)?;
     match output.view {
         _ if popped.members.is_empty() => return modify::missing(output, key),

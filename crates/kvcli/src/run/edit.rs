@@ -56,15 +56,12 @@ impl Editor {
 }
 
 pub(super) fn edit(
-    connection: &Connection,
+    client: &Connection,
     output: &mut Output,
     global: &Global,
     editor: &Editor,
     key: Key<'static>,
 ) -> Result<Exit, Failure> {
-    // Editing is not allowed in a transaction, because the commit could fail after the temporary file with the user's
-    // text has been deleted.
-    let client = connection.require_no_tx("`edit`")?;
     let name = escape(key.as_bytes());
     let before = client.get(&key)?;
     let original = before.as_ref().map(|value| value.bytes.clone()).unwrap_or_default();

@@ -13,8 +13,7 @@ use crate::flags::Subscribe;
 use crate::render::{self, Output, View, json_field};
 
 /// Prints messages until the process is interrupted, standard output is closed, or the count is reached.
-pub(super) fn subscribe(connection: &Connection, output: &mut Output, arguments: &Subscribe) -> Result<Exit, Failure> {
-    let client = connection.require_no_tx("a subscription")?;
+pub(super) fn subscribe(client: &Connection, output: &mut Output, arguments: &Subscribe) -> Result<Exit, Failure> {
     let names: Vec<&[u8]> = arguments.channels.iter().map(|name| name.as_bytes()).collect();
     if names.contains(&&b""[..]) {
         return Err(Failure::usage("a channel's name must not be empty"));

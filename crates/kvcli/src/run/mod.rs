@@ -99,7 +99,7 @@ use crate::credentials;
 use crate::endpoint::Endpoint;
 use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx};
+use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx, Use};
 use crate::input::{self, Files};
 use crate::render::{self, Consequence, Output, View};
 
@@ -120,7 +120,13 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
 
     files.key_format = cli.global.key_format;
     let revisions = output.view.is_json().then(|| output.revisions.clone());
-    let connect: Connect<'_> = &|| connect().map(|connection| connection.logging_revisions(revisions.as_ref()));
+    let connect: Connect<'_> = &|| {
+        let connection = connect()?;
+        if let Use::NoTx(operation) = cli.command.usage(cli.global.output).tx {
+            connection.require_no_tx(operation)?;
+        }
+        Ok(connection.logging_revisions(revisions.as_ref()))
+    };
 
     let exit = match &cli.command {
         Command::Get(Get { prefix: Some(prefix), strip_prefix, .. }) => {

@@ -18,13 +18,12 @@ use crate::render::{self, Output};
 
 /// Gives each key a time to live, or removes its expiry if `ttl_ms` is `None`.
 pub(super) fn set_expiry(
-    connection: &Connection,
+    client: &Connection,
     output: &mut Output,
     prefix: &[u8],
     ttl_ms: Option<u64>,
     arguments: &ManyKeys,
 ) -> Result<Exit, Failure> {
-    let client = connection.require_no_tx("--prefix")?;
     if arguments.dry_run {
         return selection::dry_run_prefix(client, output, prefix, None);
     }
@@ -78,13 +77,12 @@ pub(super) fn set_expiry(
 
 /// Copies the keys of one revision to another prefix, through a temporary file.
 pub(super) fn copy(
-    connection: &Connection,
+    client: &Connection,
     output: &mut Output,
     [from, to]: &[Key<'static>; 2],
     arguments: &CopyKey,
 ) -> Result<Exit, Failure> {
-    let client = connection.require_no_tx("--prefix")?;
-    connection.require_one_database("a copy")?;
+    client.require_one_database("a copy")?;
     let from = from.as_bytes();
     let to = to.as_bytes();
     if arguments.dry_run {

@@ -22,10 +22,6 @@ pub(super) fn get(
     rev: Option<u64>,
 ) -> Result<Exit, Failure> {
     let rev = rev.map(Revision);
-    if rev.is_some() {
-        client.require_no_tx("reading an old version")?;
-    }
-
     match (keys, output.view) {
         ([], _) => nothing_to_do(output),
         ([key], View::Human | View::Piped | View::Raw) => {

@@ -33,7 +33,7 @@ const HINTS: [(&str, &str); 5] = [
 const KEYLESS_READS: [&str; 5] = ["command", "echo", "info", "ping", "time"];
 
 pub(super) fn run(client: &Connection, output: &mut Output, command: &[Vec<u8>]) -> Result<Exit, Failure> {
-    let reply = client.require_no_tx("a Redis command")?.redis(command).map_err(failure)?;
+    let reply = client.redis(command).map_err(failure)?;
 
     match &reply {
         // A text such as that of INFO keeps its lines.

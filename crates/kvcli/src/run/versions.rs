@@ -11,7 +11,7 @@ use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
 
 pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
-    let Some(answer) = client.require_no_tx("listing versions")?.history(key)? else {
+    let Some(answer) = client.history(key)? else {
         if output.view.is_json() {
             output.json(&render::key_with(key, "found", false.into())?)?;
         }
@@ -30,7 +30,7 @@ pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -
 }
 
 pub(super) fn rollback(client: &Connection, output: &mut Output, key: &Key<'_>, to: u64) -> Result<Exit, Failure> {
-    let answer = client.require_no_tx("a rollback")?.rollback(key, Revision(to))?;
+    let answer = client.rollback(key, Revision(to))?;
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         View::Human | View::Table => {

@@ -25,14 +25,13 @@ pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch
 
 /// Prints changes until the process is interrupted, standard output is closed, or the watch cannot resume.
 pub(super) fn watch(
-    client: &Connection,
+    connection: &Connection,
     output: &mut Output,
     prefix: Vec<u8>,
     arguments: &Watch,
 ) -> Result<Exit, Failure> {
-    let database = client.selected_database().unwrap_or_default();
-    let client = client.require_no_tx("a watch")?;
-    let client = if arguments.allow_gaps { client.clone() } else { client.resuming_exactly() };
+    let database = connection.selected_database().unwrap_or_default();
+    let client = if arguments.allow_gaps { connection.client.clone() } else { connection.resuming_exactly() };
 
     for event in open(&client, prefix, arguments)? {
         match event.map_err(explain)? {

@@ -56,7 +56,7 @@ pub(super) fn watch(
     command: &[OsString],
     arguments: &Watch,
 ) -> Result<Exit, Failure> {
-    let mut events = watch::open(connection.require_no_tx("a watch")?, prefix, arguments)?;
+    let mut events = watch::open(connection, prefix, arguments)?;
     let mut initial = arguments.initial.then(|| Burst::of_initial_keys(&mut events)).transpose()?;
     let shared = Arc::new(Shared::default());
 

@@ -152,7 +152,6 @@ pub(super) fn delete(
 
     let prefix = input::prefix(arguments.prefix.as_deref())?;
     let connection = connect()?;
-    connection.require_no_tx("deleting by prefix")?;
     if arguments.dry_run {
         selection::dry_run_prefix(&connection, output, &prefix, None)?;
     } else if arguments.all {

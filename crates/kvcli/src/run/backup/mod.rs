@@ -67,7 +67,6 @@ fn open(location: &Path) -> Result<Repository, Failure> {
 
 /// Returns a client with linearizable reads and no selected database.
 fn client(connection: &Connection) -> Result<Client, Failure> {
-    connection.require_no_tx("a backup or restore")?;
     Ok(Client::new(connection.endpoint.builder(&connection.endpoint.urls).build()?)?)
 }
 

@@ -40,7 +40,6 @@ pub(super) fn lock(
     key: Key<'static>,
     arguments: &Lock,
 ) -> Result<Exit, Failure> {
-    connection.require_no_tx("a lock")?;
     let database = connection.require_one_database("a lock")?;
     let timeout = (arguments.ttl / 5).max(REQUEST_TIMEOUT_MIN);
     let builder = connection.endpoint.builder(&connection.endpoint.urls);
