@@ -15,6 +15,10 @@ impl Counted {
         Counted { buffers: buffers.clone(), bytes }
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes as usize
+    }
+
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.buffers.add(bytes);

@@ -9,8 +9,9 @@
 //!             | '--> timed out or rolled back: removed
 //! ```
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+pub(crate) mod outcomes;
+
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -21,17 +22,14 @@ use kvd_types::{Check, Command, Database, Error, Limit, LimitExceeded, Limits, R
 use tokio::sync::Notify;
 use tracing::warn;
 
+use self::outcomes::Outcomes;
 use super::export::Exporter;
 use crate::auth::authorize::Owner;
 use crate::budget::STALLED_TIMEOUT;
 use crate::budget::account::{Account, Charge};
-use crate::budget::counted::Counted;
 use crate::budget::{CLIENTS, TRANSACTIONS};
 use crate::error::StoreError;
 use crate::util::locked;
-
-/// How long a commit's outcome is retained, so that a client that retries the commit gets the same result.
-pub(crate) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
 
 /// The memory limit for retained outcomes, beyond which the oldest are dropped early. It fits about 250,000 commits per
 /// minute.
@@ -49,10 +47,6 @@ pub struct Transactions {
     /// Notified when the last open transaction ends.
     none_open: Notify,
     bytes_max: usize,
-    /// The maximum memory for retained commit outcomes, in bytes. It is updated when the server's memory limit changes.
-    outcome_bytes_max: AtomicUsize,
-    /// Accounts for retained outcomes. The engine accounts for open transactions.
-    buffers: Buffers,
     idle_timeout: Duration,
     age_max: Duration,
 }
@@ -64,15 +58,11 @@ pub struct TransactionKey {
     pub owner: Owner,
 }
 
-#[derive(Default)]
 struct Table {
     open: HashMap<TransactionKey, Slot>,
     /// The total memory used by open transactions.
     bytes: usize,
-    outcomes: HashMap<TransactionKey, Kept>,
-    /// The commit time of each retained outcome, oldest first.
-    ended: VecDeque<(Instant, TransactionKey)>,
-    outcome_bytes: usize,
+    outcomes: Outcomes<Arc<Outcome>>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a slot is idle most of the time, so boxing would save nothing")]
@@ -123,11 +113,6 @@ pub struct Outcome {
     pub position: Position,
 }
 
-struct Kept {
-    outcome: Arc<Outcome>,
-    _counted: Counted,
-}
-
 /// The state of a transaction that a client asks to commit.
 pub enum Committing {
     /// The transaction is still open.
@@ -176,12 +161,11 @@ fn outcome_bytes_max(memory_bytes_max: Option<usize>) -> usize {
 
 impl Transactions {
     pub fn new(limits: &Limits, memory_bytes_max: Option<usize>, buffers: Buffers) -> Transactions {
+        let outcomes = Outcomes::new(buffers, outcome_bytes_max(memory_bytes_max));
         Transactions {
-            table: Mutex::default(),
+            table: Mutex::new(Table { open: HashMap::new(), bytes: 0, outcomes }),
             none_open: Notify::new(),
             bytes_max: limits.transactions_bytes_max,
-            outcome_bytes_max: AtomicUsize::new(outcome_bytes_max(memory_bytes_max)),
-            buffers,
             idle_timeout: limits.transaction_idle_timeout,
             age_max: limits.transaction_age_max,
         }
@@ -189,8 +173,7 @@ impl Transactions {
 
     /// Applies a new memory limit to the retained outcomes.
     pub fn set_memory_bytes_max(&self, bytes: Option<usize>) {
-        // Relaxed: the limit publishes no other data.
-        self.outcome_bytes_max.store(outcome_bytes_max(bytes), Ordering::Relaxed);
+        locked(&self.table).outcomes.bytes_max = outcome_bytes_max(bytes);
     }
 
     pub fn open(&self) -> usize {
@@ -323,8 +306,8 @@ impl Transactions {
     /// Leases a transaction for committing, or returns the outcome of its earlier commit.
     pub fn commit(self: &Arc<Self>, name: TransactionKey) -> Result<Committing, StoreError> {
         let mut table = locked(&self.table);
-        match table.outcomes.get(&name) {
-            Some(kept) => Ok(Committing::Ended(Arc::clone(&kept.outcome))),
+        match table.outcomes.get(name) {
+            Some(outcome) => Ok(Committing::Ended(outcome)),
             None => self.lease_from(&mut table, name, 0).map(Box::new).map(Committing::Leased),
         }
     }
@@ -350,10 +333,7 @@ impl Transactions {
         // Drop these after unlocking, because each one releases its read snapshot in the engine.
         let overdue: Vec<Slot> = overdue.map(|(_, slot)| slot).collect();
         table.bytes -= overdue.iter().map(Slot::bytes).sum::<usize>();
-
-        while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
-            table.forget_oldest();
-        }
+        table.outcomes.remove_expired(now);
 
         self.notify_if_empty(&table);
         drop(table);
@@ -393,27 +373,6 @@ impl Transactions {
         now.duration_since(since) > self.idle_timeout && !has_request
             || open.exporter.is_none() && now.duration_since(open.started) > self.age_max
     }
-
-    /// Retains an outcome for a client that retries its commit. The newest outcome is kept even if it exceeds the
-    /// limit.
-    fn remember(&self, name: TransactionKey, outcome: Arc<Outcome>) {
-        let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // Relaxed: the limit publishes no other data.
-        let mut table = locked(&self.table);
-        table.outcome_bytes += outcome.bytes();
-        let counted = Counted::new(&self.buffers, outcome.bytes());
-        table.outcomes.insert(name, Kept { outcome, _counted: counted });
-        table.ended.push_back((Instant::now(), name));
-        while table.outcome_bytes > bytes_max && table.ended.len() > 1 {
-            table.forget_oldest();
-        }
-    }
-}
-
-impl Table {
-    fn forget_oldest(&mut self) {
-        let oldest = self.ended.pop_front().and_then(|(_, name)| self.outcomes.remove(&name));
-        self.outcome_bytes -= oldest.map_or(0, |kept| kept.outcome.bytes());
-    }
 }
 
 impl Open {
@@ -444,12 +403,11 @@ impl Slot {
 }
 
 impl Outcome {
-    fn bytes(&self) -> usize {
-        let keys = match &self.result {
+    fn key_bytes(&self) -> usize {
+        match &self.result {
             Err(Error::Conflict { keys }) => keys.iter().map(|key| key.len() + size_of_val(key)).sum(),
             _ => 0,
-        };
-        OVERHEAD_BYTES + keys
+        }
     }
 }
 
@@ -506,7 +464,7 @@ impl Lease {
     /// Stores the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or the outcome.
     fn remember(&self, outcome: Outcome) -> Arc<Outcome> {
         let outcome = Arc::new(outcome);
-        self.transactions.remember(self.name, Arc::clone(&outcome));
+        locked(&self.transactions.table).outcomes.insert(self.name, Arc::clone(&outcome), outcome.key_bytes());
         outcome
     }
 

@@ -2,11 +2,12 @@
 //! partition), and keeps commit outcomes for a while so that a commit can be retried. The partition leaders hold the
 //! reads and writes.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_engine::Buffers;
 use kvd_rest::transaction::Mode;
 use kvd_two_phase::PerPartition;
 use kvd_types::{Database, Error, Key, Limits, Revision};
@@ -16,14 +17,12 @@ use tokio::time::{Instant, timeout};
 use super::codec::WireId;
 use crate::budget::STALLED_TIMEOUT;
 use crate::error::StoreError;
-use crate::local::transactions::{OUTCOME_KEPT, TransactionKey};
+use crate::local::transactions::TransactionKey;
+use crate::local::transactions::outcomes::Outcomes;
 use crate::util::locked;
 
 /// The memory limit for retained commit outcomes. Above it, the oldest are discarded early.
 const OUTCOME_BYTES_MAX: usize = 16 << 20;
-
-/// The memory overhead of an outcome in bytes, excluding its keys.
-const OVERHEAD_BYTES: usize = 256;
 
 /// The number of shares into which the memory for large transactions is divided.
 const SHARES: usize = 256;
@@ -44,19 +43,9 @@ pub(crate) struct Bindings {
     shares: Arc<Semaphore>,
 }
 
-impl Default for Bindings {
-    fn default() -> Bindings {
-        Bindings { table: Mutex::default(), shares: Arc::new(Semaphore::new(SHARES)) }
-    }
-}
-
-#[derive(Default)]
 struct Table {
     open: HashMap<TransactionKey, Binding>,
-    outcomes: HashMap<TransactionKey, Outcome>,
-    /// When each outcome was recorded, oldest first.
-    ended: VecDeque<(Instant, TransactionKey)>,
-    outcome_bytes: usize,
+    outcomes: Outcomes<Outcome>,
 }
 
 /// An open transaction.
@@ -90,6 +79,11 @@ pub(crate) enum Ending {
 }
 
 impl Bindings {
+    pub(crate) fn new(buffers: Buffers) -> Bindings {
+        let table = Table { open: HashMap::new(), outcomes: Outcomes::new(buffers, OUTCOME_BYTES_MAX) };
+        Bindings { table: Mutex::new(table), shares: Arc::new(Semaphore::new(SHARES)) }
+    }
+
     /// Opens a transaction. Fails if the limit on open transactions is reached.
     pub(crate) fn begin(
         &self,
@@ -199,8 +193,8 @@ impl Bindings {
     /// not open, unless this repeats an earlier commit.
     pub(crate) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, StoreError> {
         let mut table = locked(&self.table);
-        if commits && let Some(outcome) = table.outcomes.get(&name) {
-            return Ok(Ending::Ended(outcome.clone()));
+        if commits && let Some(outcome) = table.outcomes.get(name) {
+            return Ok(Ending::Ended(outcome));
         }
 
         let binding = table.used(name, limits)?;
@@ -234,9 +228,7 @@ impl Bindings {
         for binding in table.open.values_mut().filter(|binding| now.duration_since(binding.used) > STALLED_TIMEOUT) {
             binding.shares = None;
         }
-        while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
-            table.forget_oldest();
-        }
+        table.outcomes.remove_expired(now.into_std());
     }
 }
 
@@ -267,27 +259,11 @@ impl Table {
 
     fn ended(&mut self, name: TransactionKey, outcome: Option<Outcome>) {
         self.open.remove(&name);
-        let Some(outcome) = outcome else { return };
-        if self.outcomes.contains_key(&name) {
-            return;
-        }
-
-        self.outcome_bytes += bytes_of(&outcome);
-        self.outcomes.insert(name, outcome);
-        self.ended.push_back((Instant::now(), name));
-        while self.outcome_bytes > OUTCOME_BYTES_MAX && self.ended.len() > 1 {
-            self.forget_oldest();
+        if let Some(outcome) = outcome {
+            let key_bytes = outcome.as_ref().err().map_or(0, StoreError::key_bytes);
+            self.outcomes.insert(name, outcome, key_bytes);
         }
     }
-
-    fn forget_oldest(&mut self) {
-        let oldest = self.ended.pop_front().and_then(|(_, name)| self.outcomes.remove(&name));
-        self.outcome_bytes -= oldest.as_ref().map_or(0, bytes_of);
-    }
-}
-
-fn bytes_of(outcome: &Outcome) -> usize {
-    OVERHEAD_BYTES + outcome.as_ref().err().map_or(0, StoreError::key_bytes)
 }
 
 #[cfg(test)]
@@ -296,10 +272,12 @@ mod tests {
 
     use super::*;
     use crate::auth::authorize::Owner;
+    use crate::local::transactions::OVERHEAD_BYTES;
+    use crate::local::transactions::outcomes::OUTCOME_KEPT;
 
     #[test]
     fn commit_is_rejected_while_a_batch_writes() {
-        let bindings = Bindings::default();
+        let bindings = Bindings::new(Buffers::default());
         let limits = Limits::DEFAULT;
         let name = TransactionKey { id: TransactionId(1), owner: Owner::default() };
         bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
@@ -311,7 +289,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_transaction_waits_until_another_ends_or_is_idle() {
-        let bindings = Bindings::default();
+        let bindings = Bindings::new(Buffers::default());
         let limits = Limits::DEFAULT;
         let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let is_admitted = async |number| {
@@ -330,7 +308,8 @@ mod tests {
 
     #[test]
     fn open_transactions_and_outcomes_are_bounded_and_expire() {
-        let bindings = Bindings::default();
+        let buffers = Buffers::default();
+        let bindings = Bindings::new(buffers.clone());
         let limits = Limits { transactions_max: 1, ..Limits::DEFAULT };
         let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
@@ -343,7 +322,9 @@ mod tests {
         let last = (OUTCOME_BYTES_MAX / OVERHEAD_BYTES + 1) as u128;
         assert!((1..=last).all(|number| begin(number).is_ok() && commits(number)));
         assert_eq!([1, 2, last].map(commits), [false, true, true], "the oldest outcome should have been evicted");
+        assert_eq!(buffers.bytes(), OUTCOME_BYTES_MAX as u64);
         bindings.sweep(&limits, Instant::now() + 2 * OUTCOME_KEPT);
         assert!(!commits(last));
+        assert_eq!(buffers.bytes(), 0);
     }
 }

@@ -2,6 +2,7 @@
 
 use kvd_engine::Config;
 
+use super::outcomes::OUTCOME_KEPT;
 use super::*;
 
 /// Opens and commits `count` transactions in sequence.
