@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Instant;
 
@@ -16,9 +17,9 @@ use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::needs_error_field;
-use kvd_rest::request::{self, RequestHead, RequestKind};
+use kvd_rest::request::{self, Request, RequestHead, RequestKind};
 use kvd_rest::response::Response;
-use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, SMALL_BYTES, Store};
+use kvd_store::{Access, Charge, Forwarded, ForwardedResponse, Principal, SMALL_BYTES, Store};
 use kvd_types::Limit;
 
 use super::activity::Caller;
@@ -210,50 +211,20 @@ async fn answer(
         request.response_builder.use_local_read();
     }
 
-    // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
-        // Waiting for other members must not fill this member's slow log with the polls of a dashboard.
-        if matches!(request.operation, RequestKind::Totals | RequestKind::Activity(_, Some(_))) {
-            connection.timing.discard();
-        }
-        let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
-        let body = (incoming, &**connection.timer);
-        let builder = &request.response_builder;
-        let response = match request.operation {
-            RequestKind::Totals => boxed(|| totals::serve(service, builder, &principal, caller)).await,
-            RequestKind::Functions(kind) => boxed(|| functions::serve(service, kind, &request, body, principal)).await,
-            operation => Box::pin(admin::serve(service, operation, builder, body, principal, caller)).await,
-        };
-        return Ok(response?.map(buffered));
+        let response = answer_without_keys(service, head, request, incoming, principal, connection, client).await?;
+        return Ok(response.map(buffered));
     }
-
     let Some(store) = store.filter(|store| store.is_ready()) else {
         principal.authorize(&Access::Stats)?;
         return Err(service.server.loading().into());
     };
 
+    // Rare operations are boxed, because this future is copied for every request.
     let response = match request.operation {
-        RequestKind::Watch(watch) => {
+        RequestKind::Watch(_) | RequestKind::Subscribe(_) | RequestKind::Export(_) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
-            return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest))
-                .await
-                .map(Response::from);
-        }
-        RequestKind::Subscribe(request) => {
-            let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
-            return Box::pin(subscription::serve(stream, request)).await.map(Response::from);
-        }
-        RequestKind::Export(export) => {
-            let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
-            let export = Box::pin(streams::export(stream, export, &request.response_builder));
-            // A partition's export must be closed explicitly, so only a local one is dropped when the client disconnects.
-            let may_probe = head.version == Version::HTTP_11;
-            let response = if store.has_keys() {
-                connection.socket.while_connected(may_probe, export).await
-            } else {
-                export.await
-            };
-            return response.map(Response::from);
+            return start_stream(stream, request, connection.socket, is_newest).await;
         }
         RequestKind::ListPop(pop) if pop.wait.is_some() => {
             let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
@@ -264,15 +235,9 @@ async fn answer(
         RequestKind::Import(file, database) => {
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
-            Box::pin(import::import(
-                (&service.worker, connection.timer),
-                store,
-                (&principal, request.writer),
-                reader,
-                &request.response_builder,
-                incoming,
-            ))
-            .await
+            let worker = (&*service.worker, &**connection.timer);
+            let sender = (&*principal, request.writer);
+            Box::pin(import::import(worker, store, sender, reader, &request.response_builder, incoming)).await
         }
         RequestKind::Redis(commands) => {
             let (body, _charge) =
@@ -281,39 +246,97 @@ async fn answer(
         }
         _ => {
             let _arrival = request.transaction.and_then(|id| store.note_arrival(&principal, id));
-
-            // This wait comes first, because the transactions that it waits for may need the memory of this request.
-            if let (Some(id), RequestKind::Batch(_)) = (request.transaction, &request.operation) {
-                let body_bytes = incoming.size_hint().exact().and_then(|length| length.try_into().ok());
-                Box::pin(store.admit_batch(&principal, id, body_bytes.unwrap_or(0))).await;
-            }
-
-            let (body, mut _charge) = match request.operation.body_limit() {
-                Some(limit) => {
-                    let start = Instant::now();
-                    let read = service.read_body(incoming, limit, connection.timer, &mut principal).await;
-                    connection.timing.exclude_since(start);
-                    read.map(|(body, charge)| (body, Some(charge)))?
-                }
-                None => (Bytes::new(), None),
-            };
-            let is_shared = matches!(request.operation, RequestKind::Put(_)) && store.has_keys();
-            let _data_charge = match body.len() {
-                ..=SMALL_BYTES => None,
-                bytes if is_shared => {
-                    // A large value is not copied, so from here on it counts as store memory instead.
-                    let mut charge = connection.timer.account.charge_for_data();
-                    charge.set(bytes);
-                    _charge = None;
-                    Some(charge)
-                }
-                bytes => Some(Box::pin(body::reserve_parsed(bytes, &request.operation, connection.timer)).await?),
-            };
+            let (body, _charges) = receive_body(service, store, &request, incoming, &mut principal, connection).await?;
             let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
             keys::serve(origin, store, &principal, request, body).await
         }
     };
     response.map(|response| response.map(buffered))
+}
+
+/// Executes a request that describes or administers the server.
+async fn answer_without_keys(
+    service: &Service,
+    head: &RequestHead<'_>,
+    request: Request<'_>,
+    incoming: &mut RequestBody,
+    principal: Rc<Principal>,
+    connection: Connection<'_>,
+    client: &HttpClientState,
+) -> Result<Response, Problem> {
+    // Waiting for other members must not fill this member's slow log with the polls of a dashboard.
+    if matches!(request.operation, RequestKind::Totals | RequestKind::Activity(_, Some(_))) {
+        connection.timing.discard();
+    }
+
+    let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
+    let body = (incoming, &**connection.timer);
+    let builder = &request.response_builder;
+    match request.operation {
+        RequestKind::Totals => boxed(|| totals::serve(service, builder, &principal, caller)).await,
+        RequestKind::Functions(kind) => boxed(|| functions::serve(service, kind, &request, body, principal)).await,
+        operation => Box::pin(admin::serve(service, operation, builder, body, principal, caller)).await,
+    }
+}
+
+/// Starts a watch, a subscription or an export.
+async fn start_stream(
+    stream: StreamRequest<'_>,
+    request: Request<'_>,
+    socket: &Socket,
+    is_newest: bool,
+) -> Result<Response<Outgoing>, Problem> {
+    let builder = &request.response_builder;
+    let response = match request.operation {
+        RequestKind::Watch(watch) => Box::pin(streams::watch(stream, watch, builder, is_newest)).await,
+        RequestKind::Subscribe(subscription) => Box::pin(subscription::serve(stream, subscription)).await,
+        // A partition's export must be closed explicitly, so only a local one is dropped when the client disconnects.
+        RequestKind::Export(export) if stream.store.has_keys() => {
+            let may_probe = stream.head.version == Version::HTTP_11;
+            socket.while_connected(may_probe, Box::pin(streams::export(stream, export, builder))).await
+        }
+        RequestKind::Export(export) => Box::pin(streams::export(stream, export, builder)).await,
+        other => unreachable!("the operation has no streamed response: {other:?}"),
+    };
+    response.map(Response::from)
+}
+
+/// Reads the body of a request for keys, if it needs one. Keep the charges for its memory until the request has been executed.
+async fn receive_body(
+    service: &Service,
+    store: &Store,
+    request: &Request<'_>,
+    incoming: &mut RequestBody,
+    principal: &mut Rc<Principal>,
+    connection: Connection<'_>,
+) -> Result<(Bytes, [Option<Charge>; 2]), Problem> {
+    let Some(limit) = request.operation.body_limit() else { return Ok((Bytes::new(), [None, None])) };
+
+    // This wait comes first, because the transactions that it waits for may need the memory of this request.
+    if let (Some(id), RequestKind::Batch(_)) = (request.transaction, &request.operation) {
+        let body_bytes = incoming.size_hint().exact().and_then(|length| length.try_into().ok());
+        Box::pin(store.admit_batch(principal, id, body_bytes.unwrap_or(0))).await;
+    }
+
+    let start = Instant::now();
+    let read = service.read_body(incoming, limit, connection.timer, principal).await;
+    connection.timing.exclude_since(start);
+    let (body, body_charge) = read?;
+
+    let charges = match body.len() {
+        ..=SMALL_BYTES => [None, Some(body_charge)],
+        bytes if matches!(request.operation, RequestKind::Put(_)) && store.has_keys() => {
+            // A large value is not copied, so from here on it counts as store memory instead.
+            let mut data_charge = connection.timer.account.charge_for_data();
+            data_charge.set(bytes);
+            [Some(data_charge), None]
+        }
+        bytes => {
+            let data_charge = Box::pin(body::reserve_parsed(bytes, &request.operation, connection.timer)).await?;
+            [Some(data_charge), Some(body_charge)]
+        }
+    };
+    Ok((body, charges))
 }
 
 /// Serves a request that another node has forwarded to `store`, which is one of this node's replicas.
