@@ -2,20 +2,21 @@
 //! handles daemonization.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use futures_util::FutureExt as _;
-use futures_util::future::select_all;
+use futures_util::future::{LocalBoxFuture, select_all};
 use kvd_cluster::OnEntries;
 use kvd_config::MemoryPolicy;
 use kvd_config::{Address, Config};
 use kvd_store::heap::{self, HeapSettings};
 use kvd_store::{
-    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, blocking, expects_cluster, has_data, may_succeed_later,
-    resume_rejoin,
+    Auth, Backend, Departure, End, FileChanges, OpenHooks, PARTITIONS_DIR, blocking, expects_cluster, has_data,
+    may_succeed_later, resume_rejoin,
 };
 use tokio::runtime::Runtime;
 use tracing::{info, warn};
@@ -55,6 +56,11 @@ pub struct Started {
 /// A callback for loading progress messages. It may be called from any thread, and is dropped when loading is complete.
 pub type Show = Box<dyn Fn(&str) + Send + Sync>;
 
+type SharedShow = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Accepts connections while it is polled, and completes only if that fails.
+type Accepting<'a> = LocalBoxFuture<'a, anyhow::Error>;
+
 /// Runs the server until it is asked to stop, then shuts it down gracefully.
 ///
 /// `private` is the path of the owner's socket. `ready` is called inside the server's runtime once the store is loaded
@@ -70,7 +76,10 @@ pub fn run(
     let rejoining = resume_rejoin(config)?;
     let keeps_trying = rejoining.is_some() || !config.cluster.nodes.is_empty();
 
-    match serve(rejoining.as_ref().unwrap_or(config), private, supervisor, show, ready) {
+    let config = rejoining.as_ref().unwrap_or(config);
+    start_heap(config)?;
+    let ended = new_runtime()?.block_on(serve(config, private, supervisor, show, ready));
+    match ended {
         Err(error) if keeps_trying && may_succeed_later(&error) => {
             warn!("{error:#}. Retrying");
             Ok(End::Restart)
@@ -79,13 +88,7 @@ pub fn run(
     }
 }
 
-fn serve(
-    config: &Config,
-    private: &Path,
-    supervisor: &impl Supervisor,
-    show: Show,
-    ready: impl FnOnce(&Started),
-) -> anyhow::Result<End> {
+fn start_heap(config: &Config) -> anyhow::Result<()> {
     // A joining server only learns later whether it is a node, so assume that it is.
     let may_join = !config.cluster.join.is_empty() || !config.cluster.nodes.is_empty();
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
@@ -95,120 +98,189 @@ fn serve(
         workers: config.workers,
         is_member: expects_cluster(config),
         is_partitioned: may_be_node,
-    })?;
+    })
+}
 
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
-    runtime.block_on(async {
-        let mut signals = Signals::new()?;
-        // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
-        let hangup = shutdown::hangup()?;
+fn new_runtime() -> anyhow::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")
+}
 
-        let listeners = tokio::select! {
-            listeners = network_wait::bind_clients(config, &*show) => listeners?,
-            reason = signals.stop() => {
-                info!(reason, "stopped before listening: nothing was changed");
-                return Ok(End::Stopped);
-            }
-        };
-        let private = Listeners::bind_private(private).await;
-        let listen = listeners.addresses(Protocol::Rest)?;
-        let resp = listeners.addresses(Protocol::Resp)?;
-        let sentinel = listeners.addresses(Protocol::Sentinel)?;
+async fn serve(
+    config: &Config,
+    private: &Path,
+    supervisor: &impl Supervisor,
+    show: Show,
+    ready: impl FnOnce(&Started),
+) -> anyhow::Result<End> {
+    let mut signals = Signals::new()?;
+    // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
+    let hangup = shutdown::hangup()?;
 
-        let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
-        let files = FileChanges::new(config);
-        let credentials = FileChanges::new(config);
-        let server = Arc::new(ServerState::new(config, &listen, &resp, &sentinel, reload_requests)?);
-        let workers = Workers::start(config.workers, &server)?;
-
-        let assign = |connection| workers.assign(connection);
-        // The private socket has its own limit, so that clients cannot lock the owner out.
-        let accepting = [
-            listeners.accept(assign, connections_max(config)).boxed_local(),
-            private.accept(assign, PRIVATE_CONNECTIONS_MAX).boxed_local(),
-        ];
-        let mut accepting = select_all(accepting);
-
-        // Load the store while the workers already serve, so that probes can report the progress.
-        let loading = Arc::clone(&server);
-        let show: Arc<dyn Fn(&str) + Send + Sync> = Arc::new(move |progress| {
-            show(progress);
-            loading.set_progress(progress);
-        });
-        let backend = tokio::select! {
-            opened = blocking::detached({
-                let server = Arc::clone(&server);
-                let show = Arc::clone(&show);
-                move || open_store(&server, &*show)
-            })? => opened??,
-            reason = stop_requested(&mut signals, &server) => {
-                info!(reason, "stopped while loading: nothing was changed");
-                return Ok(End::Stopped);
-            }
-            (error, ..) = &mut accepting => return Err(error),
-        };
-
-        heap::change(|heap| {
-            heap.is_member = backend.member().is_some();
-            heap.is_partitioned = backend.is_partitioned();
-        });
-        assert!(server.backend.set(backend).is_ok(), "the store is opened once");
-        let backend = server.backend.wait().await;
-        let config = &backend.config;
-
-        // Apply the memory settings to the store, because the cluster may have overridden them while the store was
-        // loading.
-        server.change_settings(|_| {});
-        backend.start_threads(config)?;
-
-        let peers = tokio::select! {
-            peers = network_wait::bind_peers(config, &server, &*show) => peers,
-            reason = stop_requested(&mut signals, &server) => {
-                info!(reason, "stopped before listening for other members");
-                return backend.close(Ok(())).map(|()| End::Stopped);
-            }
-            (error, ..) = &mut accepting => Err(error),
-        };
-        let peers = match peers {
-            Ok(peers) => peers,
-            Err(error) => return backend.close(Err(error)).map(|()| End::Stopped),
-        };
-
-        let mut accepting_peers = peers.accept(assign, connections_max(config)).boxed_local();
-        let mut maintaining = backend.maintain(&server.client_addresses).boxed_local();
-        let entered = tokio::select! {
-            entered = backend.enter_cluster(&server.resp, show) => entered,
-            never = &mut maintaining => match never {},
-            never = reloading::while_starting(&server, credentials) => match never {},
-            reason = stop_requested(&mut signals, &server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
-            error = &mut accepting_peers => Err(error),
-            (error, ..) = &mut accepting => Err(error),
-        };
-        if let Some(next) = entered.transpose() {
-            drop((accepting, accepting_peers));
-            let next = next.and_then(|departure| departure.prepare(config, backend.member()));
-            return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
+    let listeners = tokio::select! {
+        listeners = network_wait::bind_clients(config, &*show) => listeners?,
+        reason = signals.stop() => {
+            info!(reason, "stopped before listening: nothing was changed");
+            return Ok(End::Stopped);
         }
+    };
+    let private = Listeners::bind_private(private).await;
+    let listen = listeners.addresses(Protocol::Rest)?;
+    let resp = listeners.addresses(Protocol::Resp)?;
+    let sentinel = listeners.addresses(Protocol::Sentinel)?;
 
-        server.set_state(State::Ready);
-        server.became_ready.notify_one();
-        let keys = backend.local_stats().keys;
-        let warnings = backend.warnings.clone();
-        ready(&Started { listen, resp, sentinel, policy: server.policy(), keys, warnings });
+    let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
+    let files = FileChanges::new(config);
+    let credentials = FileChanges::new(config);
+    let server = Arc::new(ServerState::new(config, &listen, &resp, &sentinel, reload_requests)?);
+    let workers = Workers::start(config.workers, &server)?;
+    let mut accepting = accept_clients(listeners, private, &workers, config);
 
-        let stop_timeout = Cell::new(config.stop_timeout);
+    // Load the store while the workers already serve, so that probes can report the progress.
+    let show = also_show_in_probes(show, Arc::clone(&server));
+    let Some(backend) = load_store(&server, &show, &mut signals, &mut accepting).await? else {
+        return Ok(End::Stopped);
+    };
+    let config = &backend.config;
+    let peers = match bind_peers(config, &server, &show, &mut signals, &mut accepting).await {
+        Ok(Some(peers)) => peers,
+        ended => return backend.close(ended.map(drop)).map(|()| End::Stopped),
+    };
+
+    let accepting_peers = peers.accept(|connection| workers.assign(connection), connections_max(config)).boxed_local();
+    let maintaining = backend.maintain(&server.client_addresses).boxed_local();
+    let mut running = Running { server: &server, backend, accepting, accepting_peers, maintaining };
+    if let Some(next) = running.enter_cluster(show, credentials, &mut signals).await.transpose() {
+        drop(running);
+        let next = next.and_then(|departure| departure.prepare(config, backend.member()));
+        return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
+    }
+
+    server.set_state(State::Ready);
+    server.became_ready.notify_one();
+    let keys = backend.local_stats().keys;
+    let warnings = backend.warnings.clone();
+    ready(&Started { listen, resp, sentinel, policy: server.policy(), keys, warnings });
+
+    let stop_timeout = Cell::new(config.stop_timeout);
+    let reloading = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout, files);
+    let next = running.until_stopped(supervisor, reloading, &mut signals).await;
+    stop(next, workers, backend, stop_timeout.get(), &server, &mut signals).await
+}
+
+fn accept_clients<'a>(public: Listeners, private: Listeners, workers: &'a Workers, config: &Config) -> Accepting<'a> {
+    let assign = |connection| workers.assign(connection);
+    // The private socket has its own limit, so that clients cannot lock the owner out.
+    let accepting = [
+        public.accept(assign, connections_max(config)).boxed_local(),
+        private.accept(assign, PRIVATE_CONNECTIONS_MAX).boxed_local(),
+    ];
+    select_all(accepting).map(|(error, ..)| error).boxed_local()
+}
+
+fn also_show_in_probes(show: Show, server: Arc<ServerState>) -> SharedShow {
+    Arc::new(move |progress| {
+        show(progress);
+        server.set_progress(progress);
+    })
+}
+
+/// Loads the store and starts its threads. Returns `None` if the server is asked to stop first.
+async fn load_store<'s>(
+    server: &'s Arc<ServerState>,
+    show: &SharedShow,
+    signals: &mut Signals,
+    accepting: &mut Accepting<'_>,
+) -> anyhow::Result<Option<&'s Backend>> {
+    let backend = tokio::select! {
+        opened = blocking::detached({
+            let server = Arc::clone(server);
+            let show = Arc::clone(show);
+            move || open_store(&server, &*show)
+        })? => opened??,
+        reason = stop_requested(signals, server) => {
+            info!(reason, "stopped while loading: nothing was changed");
+            return Ok(None);
+        }
+        error = accepting => return Err(error),
+    };
+
+    heap::change(|heap| {
+        heap.is_member = backend.member().is_some();
+        heap.is_partitioned = backend.is_partitioned();
+    });
+    assert!(server.backend.set(backend).is_ok(), "the store is opened once");
+    let backend = server.backend.wait().await;
+
+    // Apply the memory settings to the store, because the cluster may have overridden them while the store was loading.
+    server.change_settings(|_| {});
+    backend.start_threads(&backend.config)?;
+    Ok(Some(backend))
+}
+
+/// Binds the address for other members. Returns `None` if the server is asked to stop first.
+async fn bind_peers(
+    config: &Config,
+    server: &ServerState,
+    show: &SharedShow,
+    signals: &mut Signals,
+    accepting: &mut Accepting<'_>,
+) -> anyhow::Result<Option<Listeners>> {
+    tokio::select! {
+        peers = network_wait::bind_peers(config, server, &**show) => peers.map(Some),
+        reason = stop_requested(signals, server) => {
+            info!(reason, "stopped before listening for other members");
+            Ok(None)
+        }
+        error = accepting => Err(error),
+    }
+}
+
+/// A server whose store is loaded, with the futures that its main thread must keep polling.
+struct Running<'a> {
+    server: &'a ServerState,
+    backend: &'a Backend,
+    accepting: Accepting<'a>,
+    accepting_peers: Accepting<'a>,
+    maintaining: LocalBoxFuture<'a, Infallible>,
+}
+
+impl Running<'_> {
+    /// Waits until the server has entered its cluster, if it has one. Returns a departure if it must leave instead.
+    async fn enter_cluster(
+        &mut self,
+        show: SharedShow,
+        credentials: FileChanges,
+        signals: &mut Signals,
+    ) -> anyhow::Result<Option<Departure>> {
+        tokio::select! {
+            entered = self.backend.enter_cluster(&self.server.resp, show) => entered,
+            never = &mut self.maintaining => match never {},
+            never = reloading::while_starting(self.server, credentials) => match never {},
+            reason = stop_requested(signals, self.server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
+            error = &mut self.accepting_peers => Err(error),
+            error = &mut self.accepting => Err(error),
+        }
+    }
+
+    /// Serves until the server must stop or restart. Then it closes the listeners and transfers any leadership.
+    async fn until_stopped(
+        self,
+        supervisor: &impl Supervisor,
+        reloading: impl Future<Output = Infallible>,
+        signals: &mut Signals,
+    ) -> anyhow::Result<End> {
+        let Running { server, backend, mut accepting, mut accepting_peers, maintaining } = self;
         let next = tokio::select! {
-            reason = stop_requested(&mut signals, &server) => {
+            reason = stop_requested(signals, server) => {
                 info!(reason, "stopping: refusing new connections and finishing requests in flight");
                 Ok(End::Stopped)
             }
-            (error, ..) = &mut accepting => Err(error),
+            error = &mut accepting => Err(error),
             error = &mut accepting_peers => Err(error),
-            departure = backend.departure() => departure.prepare(config, backend.member()),
-            never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout, files) => match never {},
+            departure = backend.departure() => departure.prepare(&backend.config, backend.member()),
+            never = reloading => match never {},
             never = maintaining => match never {},
-            never = status::take_samples(&server, backend) => match never {},
+            never = status::take_samples(server, backend) => match never {},
         };
 
         drop(accepting);
@@ -221,8 +293,8 @@ fn serve(
             () = backend.transfer_leadership() => {}
             error = accepting_peers => warn!("{error:#}"),
         }
-        stop(next, workers, backend, stop_timeout.get(), &server, &mut signals).await
-    })
+        next
+    }
 }
 
 fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Backend> {
@@ -275,9 +347,7 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
 
 /// Checks that the configured client addresses, and the address `peers` for other members, can be bound.
 pub fn check_addresses(config: &Config, peers: Option<&str>) -> anyhow::Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
-    runtime.block_on(async {
+    new_runtime()?.block_on(async {
         let _clients = Listeners::bind(config).await?;
         if let Some(peers) = peers {
             Listeners::bind_peers(peers).await?;

@@ -106,7 +106,7 @@ pub use self::partitioned::tickets::Ticket;
 pub use self::pressure::Pressure;
 pub use self::replicated::bootstrap::{init_cluster, recover_cluster};
 pub use self::replicated::cluster_secret::links as cluster_links;
-pub use self::replicated::departure::End;
+pub use self::replicated::departure::{Departure, End};
 pub use self::replicated::formation::probe;
 pub use self::replicated::forwarding::Destination;
 pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
