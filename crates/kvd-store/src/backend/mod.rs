@@ -83,6 +83,7 @@ impl Backend {
         // Replicas copy the settings periodically, but must not evict another key after a policy or a limit has protected it.
         let Some(node) = &self.node else { return };
         node.memory.set_limit(memory.bytes_max());
+        node.bindings.set_memory_bytes_max(memory.max);
         for replica in node.replicas() {
             replica.engine().set_memory_policy(self.storage.engine.memory_policy());
         }

@@ -35,9 +35,6 @@ use crate::util::locked;
 /// minute.
 const OUTCOME_BYTES_MAX: usize = 64 << 20;
 
-/// Retained outcomes may use at most the memory limit divided by this value.
-const OUTCOME_SHARE: usize = 16;
-
 /// The estimated overhead of a table entry, excluding its keys.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 
@@ -155,13 +152,9 @@ pub(crate) fn random_transaction_id() -> TransactionId {
     TransactionId(u128::from_be_bytes(bytes))
 }
 
-fn outcome_bytes_max(memory_bytes_max: Option<usize>) -> usize {
-    memory_bytes_max.map_or(OUTCOME_BYTES_MAX, |max| OUTCOME_BYTES_MAX.min(max / OUTCOME_SHARE))
-}
-
 impl Transactions {
     pub fn new(limits: &Limits, memory_bytes_max: Option<usize>, buffers: Buffers) -> Transactions {
-        let outcomes = Outcomes::new(buffers, outcome_bytes_max(memory_bytes_max));
+        let outcomes = Outcomes::new(buffers, OUTCOME_BYTES_MAX, memory_bytes_max);
         Transactions {
             table: Mutex::new(Table { open: HashMap::new(), bytes: 0, outcomes }),
             none_open: Notify::new(),
@@ -173,7 +166,7 @@ impl Transactions {
 
     /// Applies a new memory limit to the retained outcomes.
     pub fn set_memory_bytes_max(&self, bytes: Option<usize>) {
-        locked(&self.table).outcomes.bytes_max = outcome_bytes_max(bytes);
+        locked(&self.table).outcomes.memory_bytes_max = bytes;
     }
 
     pub fn open(&self) -> usize {

@@ -79,9 +79,15 @@ pub(crate) enum Ending {
 }
 
 impl Bindings {
-    pub(crate) fn new(buffers: Buffers) -> Bindings {
-        let table = Table { open: HashMap::new(), outcomes: Outcomes::new(buffers, OUTCOME_BYTES_MAX) };
+    pub(crate) fn new(buffers: Buffers, memory_bytes_max: Option<usize>) -> Bindings {
+        let outcomes = Outcomes::new(buffers, OUTCOME_BYTES_MAX, memory_bytes_max);
+        let table = Table { open: HashMap::new(), outcomes };
         Bindings { table: Mutex::new(table), shares: Arc::new(Semaphore::new(SHARES)) }
+    }
+
+    /// Applies a new memory limit to the retained outcomes.
+    pub(crate) fn set_memory_bytes_max(&self, bytes: Option<usize>) {
+        locked(&self.table).outcomes.memory_bytes_max = bytes;
     }
 
     /// Opens a transaction. Fails if the limit on open transactions is reached.
@@ -277,7 +283,7 @@ mod tests {
 
     #[test]
     fn commit_is_rejected_while_a_batch_writes() {
-        let bindings = Bindings::new(Buffers::default());
+        let bindings = Bindings::new(Buffers::default(), None);
         let limits = Limits::DEFAULT;
         let name = TransactionKey { id: TransactionId(1), owner: Owner::default() };
         bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
@@ -289,7 +295,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_transaction_waits_until_another_ends_or_is_idle() {
-        let bindings = Bindings::new(Buffers::default());
+        let bindings = Bindings::new(Buffers::default(), None);
         let limits = Limits::DEFAULT;
         let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let is_admitted = async |number| {
@@ -309,7 +315,7 @@ mod tests {
     #[test]
     fn open_transactions_and_outcomes_are_bounded_and_expire() {
         let buffers = Buffers::default();
-        let bindings = Bindings::new(buffers.clone());
+        let bindings = Bindings::new(buffers.clone(), None);
         let limits = Limits { transactions_max: 1, ..Limits::DEFAULT };
         let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
@@ -326,5 +332,10 @@ mod tests {
         bindings.sweep(&limits, Instant::now() + 2 * OUTCOME_KEPT);
         assert!(!commits(last));
         assert_eq!(buffers.bytes(), 0);
+
+        // A small store must keep most of its memory for keys.
+        bindings.set_memory_bytes_max(Some(32 << 20));
+        assert!((1..=last).all(|number| begin(number).is_ok() && commits(number)));
+        assert_eq!(buffers.bytes(), 2 << 20);
     }
 }

@@ -115,7 +115,7 @@ impl Node {
             lamport_clock: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
-            bindings: Bindings::new(storage.buffers.clone()),
+            bindings: Bindings::new(storage.buffers.clone(), config.memory.max),
             has_stepped: Notify::new(),
             is_serving: AtomicBool::new(false),
             batches_reads: AtomicBool::new(false),

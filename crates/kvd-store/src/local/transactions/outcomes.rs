@@ -10,6 +10,9 @@ use crate::budget::counted::Counted;
 
 pub(crate) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
 
+/// The outcomes in a table may use at most the server's memory limit divided by this value.
+pub(super) const MEMORY_SHARE: usize = 16;
+
 pub(crate) struct Outcomes<T> {
     retained: HashMap<TransactionKey, (T, Counted)>,
     /// The commit time of each retained outcome, oldest first.
@@ -17,13 +20,15 @@ pub(crate) struct Outcomes<T> {
     buffers: Buffers,
     bytes: usize,
     /// The memory limit, beyond which the oldest outcomes are dropped early. The newest outcome is always kept.
-    pub(crate) bytes_max: usize,
+    bytes_max: usize,
+    /// The server's memory limit, which can lower that of the table.
+    pub(crate) memory_bytes_max: Option<usize>,
 }
 
 impl<T: Clone> Outcomes<T> {
     /// Returns an empty table whose memory counts towards `buffers`.
-    pub(crate) fn new(buffers: Buffers, bytes_max: usize) -> Outcomes<T> {
-        Outcomes { retained: HashMap::new(), ended: VecDeque::new(), buffers, bytes: 0, bytes_max }
+    pub(crate) fn new(buffers: Buffers, bytes_max: usize, memory_bytes_max: Option<usize>) -> Outcomes<T> {
+        Outcomes { retained: HashMap::new(), ended: VecDeque::new(), buffers, bytes: 0, bytes_max, memory_bytes_max }
     }
 
     pub(crate) fn get(&self, name: TransactionKey) -> Option<T> {
@@ -40,7 +45,9 @@ impl<T: Clone> Outcomes<T> {
         self.bytes += counted.bytes();
         self.retained.insert(name, (outcome, counted));
         self.ended.push_back((Instant::now(), name));
-        while self.bytes > self.bytes_max && self.ended.len() > 1 {
+
+        let bytes_max = self.memory_bytes_max.map_or(self.bytes_max, |max| self.bytes_max.min(max / MEMORY_SHARE));
+        while self.bytes > bytes_max && self.ended.len() > 1 {
             self.remove_oldest();
         }
     }

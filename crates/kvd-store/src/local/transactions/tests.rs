@@ -2,7 +2,7 @@
 
 use kvd_engine::Config;
 
-use super::outcomes::OUTCOME_KEPT;
+use super::outcomes::{MEMORY_SHARE, OUTCOME_KEPT};
 use super::*;
 
 /// Opens and commits `count` transactions in sequence.
@@ -27,7 +27,7 @@ fn commit_outcomes_are_counted_bounded_and_expired() {
     assert_eq!(buffers.bytes(), 10 * OVERHEAD_BYTES as u64);
 
     let ids = commit(&transactions, &engine, 1_000);
-    assert_eq!(buffers.bytes(), (MEMORY_BYTES / OUTCOME_SHARE) as u64, "outcomes stay within their share");
+    assert_eq!(buffers.bytes(), (MEMORY_BYTES / MEMORY_SHARE) as u64, "outcomes stay within their share");
     assert!(matches!(transactions.commit(ids[999]), Ok(Committing::Ended(_))), "the newest are kept");
     assert!(transactions.commit(ids[0]).is_err());
 
