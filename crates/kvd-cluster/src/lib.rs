@@ -73,7 +73,7 @@ pub use protocol::control::{Peer, Records};
 pub use protocol::halt::Halt;
 pub use protocol::layout::Layout;
 pub use protocol::libraries::{LibraryHistory, libraries_in};
-pub use protocol::replicated::{EntryKind, ReplicatedEntries};
+pub use protocol::replicated::{EntryKind, ReplicatedEntries, revoked_tokens_in};
 pub use protocol::wire::{Alarm, Health, TermReport};
 pub use raft::applier::OnEntries;
 pub use raft::config::Settings;

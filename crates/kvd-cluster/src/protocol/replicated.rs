@@ -68,6 +68,12 @@ impl EntryKind<'_> {
     }
 }
 
+/// Returns the names of the tokens that have been revoked.
+pub fn revoked_tokens_in(entries: &ReplicatedEntries) -> Vec<&str> {
+    let removed = entries.iter().filter(|(_, text)| text.is_none());
+    removed.map(|(name, _)| name.as_str()).filter(|name| !name.contains(':')).collect()
+}
+
 /// Returns the access mode that the entries specify. `None` means read-write.
 pub(crate) fn access_mode_in(entries: &ReplicatedEntries) -> Option<ReadOnly> {
     EntryKind::AccessMode.decode(entries).map(|value| ReadOnly::decode(&value))
@@ -100,6 +106,16 @@ mod tests {
             assert_eq!(kind.decode(&entry(name, None)), None);
             assert_eq!(kind.decode(&entry("unknown:kind", Some(text))), None);
         }
+    }
+
+    #[test]
+    fn only_removed_tokens_count_as_revoked() {
+        let mut entries = EntryKind::Token("valid").encode(Some("[token.valid]\n"));
+        for kind in [EntryKind::Token("revoked"), EntryKind::AccessMode, EntryKind::Zone("a:1")] {
+            entries.extend(kind.encode(None));
+        }
+
+        assert_eq!(revoked_tokens_in(&entries), ["revoked"]);
     }
 
     #[test]

@@ -102,7 +102,7 @@ pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyh
 /// Reports how the saved store differs from the member.
 pub(super) fn print_differences(keys: u64, entries: &ReplicatedEntries) -> anyhow::Result<()> {
     print_line(&format!("store      {keys} keys in a standalone store with new ETags and without older versions"))?;
-    let revoked: Vec<&str> = entries.iter().filter(|(_, text)| text.is_none()).map(|(name, _)| &**name).collect();
+    let revoked = kvd_cluster::revoked_tokens_in(entries);
     if !revoked.is_empty() {
         print_line(&format!(
             "tokens     revoked in the cluster; revoke them here if they still work: {}",
