@@ -42,9 +42,8 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 48] = [
-    // The routes of `/v1/functions` are listed under this name.
-    "options",
+const OPERATIONS: [&str; 49] = [
+    "functions",
     "redis",
     "access",
     "set access",
@@ -68,6 +67,7 @@ const OPERATIONS: [&str; 48] = [
     "export",
     "import",
     "stats",
+    "totals",
     "metrics",
     "samples",
     "popular",

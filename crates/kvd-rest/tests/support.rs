@@ -84,7 +84,8 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Activity(ActivityRequest::Clients(_), _) => "clients",
         RequestKind::Activity(ActivityRequest::CloseClient(_), _) => "close client",
         RequestKind::Watch(_) => "watch",
-        RequestKind::Stats | RequestKind::Totals => "stats",
+        RequestKind::Stats => "stats",
+        RequestKind::Totals => "totals",
         RequestKind::Metrics => "metrics",
         RequestKind::Activity(ActivityRequest::Samples(_), _) => "samples",
         RequestKind::Activity(ActivityRequest::Popular(_), _) => "popular",
@@ -110,7 +111,8 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Export(_) => "export",
         RequestKind::Import(..) => "import",
         RequestKind::OpenApi => "openapi",
-        RequestKind::Options | RequestKind::Functions(_) => "options",
+        RequestKind::Options => "options",
+        RequestKind::Functions(_) => "functions",
     }
 }
 
