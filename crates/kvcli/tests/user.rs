@@ -23,7 +23,7 @@ impl User {
         let mut user = User::at(String::new());
         let config = user.home.path().join("server.toml");
         std::fs::write(&config, format!("security.tokens = '{}/tokens.toml'", user.home.path().display())).unwrap();
-        let create = "KVD_CONFIG=$HOME/server.toml kvd token create";
+        let create = "KVD_CONFIG=$HOME/server.toml kvd token create --data-dir $HOME/unused";
         user.ok(&format!("{create} ops --admin > admin && {create} app {permissions} > app"));
 
         let server = Server::start_with(&["--config", config.to_str().unwrap()]);

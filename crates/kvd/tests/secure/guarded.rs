@@ -28,7 +28,8 @@ impl AuthServer {
         fs::write(dir.path().join("kvd.toml"), settings).unwrap();
 
         let launch = Launch { env: vec![variable(&dir)], ..Launch::with(args) };
-        let output = command(&dir, &launch, "kvd", &["token", "create", "ops", "--admin"]);
+        // Without `--data-dir`, root's command would add the token to a server that runs in the machine's default directory.
+        let output = command(&dir, &launch, "kvd", &["token", "create", "ops", "--admin", "--data-dir", "unused"]);
         assert!(output.status.success(), "{output:?}");
         let admin = String::from_utf8(output.stdout).unwrap().trim().to_owned();
 
