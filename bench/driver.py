@@ -174,8 +174,13 @@ def find_peers(other_builds: Path | None = None) -> list[Program]:
 
 def machine() -> str:
     """Returns the number of cores and the processor's model, which some kernels do not report."""
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    return f"{len(CORES)} cores of {model[1] if model else os.uname().machine}"
+    fields = dict(re.findall(r"^(model name|cpu family)\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE))
+    model = fields.get("model name", os.uname().machine)
+
+    # A virtual machine can have the same name for several generations of a processor.
+    if "cpu family" in fields and not re.search(r"\d", model):
+        model += f" (family {fields['cpu family']})"
+    return f"{len(CORES)} cores of {model}"
 
 
 def expect_two_cores() -> None:

@@ -1,9 +1,11 @@
-"""Rewrites the generated tables of the manual, and the pages in bench/results, from the raw data. It measures nothing."""
+"""Rewrites the generated tables of the README and the manual, and the pages in bench/results, from the raw data."""
 
 import re
 
 import aims_report
+import defaults
 import driver
+import readme
 import unpipelined
 from workloads import report, step_runner
 from workloads.mixes import MIX_NAMES
@@ -44,10 +46,11 @@ def unpipelined_table(part: driver.Part) -> str:
     lines = []
     for case in unpipelined.CASES:
         # The mixes have their own table.
-        if case.references != unpipelined.BASELINE and case.part not in MIX_NAMES:
+        if case.has_floor:
             cpu = driver.median_cell(unpipelined.values(part, case)["kvd"], "us")
-            lines.append([case.title, cpu, unpipelined.peer_ratio(part, case).with_range()])
-    return driver.table(["Load", "kvd", "kvd / better peer"], lines)
+            ratios = [unpipelined.peer_ratio(part, case, side).with_range() for side in ("kvd", *unpipelined.FLOOR)]
+            lines.append([case.title, cpu, *ratios])
+    return driver.table(["Load", "kvd", "kvd / better peer", "Floor / better peer"], lines)
 
 
 def examples_table(part: driver.Part) -> str:
@@ -87,6 +90,10 @@ def main() -> None:
     if steps := commands.get("steps"):
         replace_table("bench/steps.md", "Results", step_runner.table(STEPS, steps), steps)
     publish_unpipelined(driver.published("unpipelined")["unpipelined"])
+
+    plain = driver.published("defaults")["defaults"]
+    replace_table("benchmarks.md", "The defaults", defaults.table(plain), plain)
+    readme.publish()
 
     for name, part in driver.published("aims").items():
         replace_table("bench/tables.md", aims_report.HEADINGS[name], aims_report.table(part), part)

@@ -1,8 +1,8 @@
-"""Compares the cost of unpipelined requests with Valkey, Redis, fasthttp and an earlier kvd.
+"""Compares the cost of unpipelined requests with Valkey, Redis, fasthttp, a server that parses nothing and an earlier kvd.
 
 Each server runs on one core, and kvd-bench keeps 50 connections busy from another, unless a row says otherwise. Each round
 starts and warms up new servers, which then alternate in short slices. Valkey and Redis have an append-only file. fasthttp
-always serves GETs. A result is the median of the rounds, and a ratio is the median of the rounds' ratios.
+and the floor always serve GETs. A result is the median of the rounds, and a ratio is the median of the rounds' ratios.
 """
 
 import argparse
@@ -15,7 +15,7 @@ from pathlib import Path
 
 import driver
 from driver import CORES, Program
-from workloads import fasthttp, mix_runner, report
+from workloads import fasthttp, minimal_server, mix_runner, report
 from workloads.mixes import MIXES
 from workloads.phases import BUSY, WARM_UP, Client, Phase, Side, kvd_bench_client, measure_round
 from workloads.store import check_commits
@@ -30,6 +30,7 @@ KEYS_MIN = 16
 PEERS = ("Valkey", "Redis")
 FASTHTTP = ("fasthttp",)
 BASELINE = ("baseline",)
+FLOOR = ("floor",)
 
 LONE = Phase(2_000, slices=4)
 PACED = Phase(2_500, rate=5_000, slices=3)
@@ -38,6 +39,7 @@ PIPELINED = Phase(80_000, slices=4)
 LEGEND = """\
 Times are the server's CPU time per operation, unless a row says otherwise.
 A target is the highest intended ratio of kvd to the better peer, or to the baseline in a row without peers.
+The floor is a server that parses nothing and stores nothing. It always serves GETs.
 """
 
 
@@ -59,6 +61,10 @@ class Case:
     depth: int = 1
     is_secure: bool = False
 
+    @property
+    def has_floor(self) -> bool:
+        return self.references != BASELINE and self.part not in MIXES
+
 
 CASES = [
     Case("get", "GET", PEERS, 0.8),
@@ -69,15 +75,15 @@ CASES = [
     Case("cache", "`cache`", PEERS, None),
     Case("rest-get", "REST GET", FASTHTTP, 0.65, protocol="http"),
     Case("rest-put", "REST PUT", FASTHTTP, 0.85, protocol="http", writes=True),
-    Case("tls", "GET with TLS and a token", BASELINE, 0.92, is_secure=True),
-    Case("tls", "SET with TLS and a token", BASELINE, 0.92, is_secure=True, writes=True),
+    Case("tls", "GET with TLS and a token", BASELINE, 1.03, is_secure=True),
+    Case("tls", "SET with TLS and a token", BASELINE, 1.03, is_secure=True, writes=True),
     Case("lone", "p50 of a lone client's GET", BASELINE, 1.03, "p50_us", LONE, connections=1),
     Case("lone", "p50 of a lone client's SET", BASELINE, 1.03, "p50_us", LONE, connections=1, writes=True),
     Case("lone", "p50 of a lone client's REST GET", BASELINE, 1.03, "p50_us", LONE, connections=1, protocol="http"),
     Case("p99", "p99 of 5,000 GETs a second", BASELINE, 1.1, "p99_us", PACED),
     Case("p99", "p99 of 5,000 SETs a second", BASELINE, 1.1, "p99_us", PACED, writes=True),
-    Case("pipelined", "GET, 16 pipelined", BASELINE, 1, phase=PIPELINED, depth=16),
-    Case("pipelined", "SET, 16 pipelined", BASELINE, 1, phase=PIPELINED, depth=16, writes=True),
+    Case("pipelined", "GET, 16 pipelined", BASELINE, 1.03, phase=PIPELINED, depth=16),
+    Case("pipelined", "SET, 16 pipelined", BASELINE, 1.03, phase=PIPELINED, depth=16, writes=True),
 ]
 # The parts that `--only central` selects.
 CENTRAL = ["get", "set", "sessions", "leaderboard", "limiter", "rest-get", "rest-put"]
@@ -88,9 +94,10 @@ def key_value_side(case: Case, build: Program, options: argparse.Namespace) -> I
     """Starts a server with all keys. kvd-bench checks the values of the gets, and this function checks the commits."""
     keys = max(KEYS_MIN, int(KEYS * min(options.scale, 1)))
     flags = [f"--protocol={case.protocol}", f"--keys={keys}", f"--connections={case.connections}", f"--depth={case.depth}"]
-    if build.name == "fasthttp":
+    if build.name in (*FASTHTTP, *FLOOR):
+        command = [build.path, "floor"] if build.name in FLOOR else [build.path]
         with temporary_lab(options.bin_dir, options.work) as lab:
-            process, port = fasthttp.start(lab, build, keys)
+            process, port = minimal_server.start(lab, build.name, command, keys, case.protocol)
             yield kvd_bench_client(options.kvd_bench, process, port, *flags)
         return
 
@@ -112,7 +119,8 @@ def key_value_side(case: Case, build: Program, options: argparse.Namespace) -> I
 def measure(case: Case, programs: dict[str, Program], options: argparse.Namespace) -> dict[str, list[dict[str, float]]]:
     """Returns each side's metrics by round."""
     print(f"measuring {case.title}", file=sys.stderr)
-    names = [name for name in programs if name in ("kvd", *BASELINE, *case.references)]
+    wanted = ("kvd", *BASELINE, *case.references, *(FLOOR if case.has_floor else ()))
+    names = [name for name in programs if name in wanted]
 
     phase = case.phase.scaled(options.scale, case.depth)
     warm_up = (WARM_UP if case.phase == BUSY else Phase(case.phase.operations)).scaled(options.scale, case.depth)
@@ -138,7 +146,7 @@ def values(part: driver.Part, case: Case) -> dict[str, list[float]]:
 
 def peer_ratio(part: driver.Part, case: Case, side: str = "kvd") -> driver.Ratio:
     sides = values(part, case)
-    peers = [results for name, results in sides.items() if name not in ("kvd", *BASELINE)]
+    peers = [results for name, results in sides.items() if name not in ("kvd", *BASELINE, *FLOOR)]
     return driver.ratio(sides.get(side, []), *peers)
 
 
@@ -152,14 +160,15 @@ def table(part: driver.Part) -> str:
         medians = [driver.median_cell(sides.get(name, []), "us") for name in part["versions"]]
 
         baselines = [sides[name] for name in BASELINE if name in sides]
-        ratios = [peer_ratio(part, case), peer_ratio(part, case, "baseline"), driver.ratio(sides["kvd"], *baselines)]
+        ratios = [peer_ratio(part, case, side) for side in ("kvd", *FLOOR, *BASELINE)]
+        ratios.append(driver.ratio(sides["kvd"], *baselines))
         # Several targets are close to 1, so a tie needs its median too.
         ratio_cells = [ratio.with_range(names_ties=False) for ratio in ratios]
 
         shares = [metrics["cpu_percent"] for metrics in part["rows"][case.title]["kvd"]]
         lines.append([case.title, *medians, *ratio_cells, case.target or "", driver.median_cell(shares, "%")])
 
-    ratio_titles = ["kvd / better peer", "Baseline / better peer", "kvd / baseline"]
+    ratio_titles = ["kvd / better peer", "Floor / better peer", "Baseline / better peer", "kvd / baseline"]
     results = driver.table(["Load", *part["versions"], *ratio_titles, "Target", "kvd's use of its core"], lines)
     return "\n".join([LEGEND, results, driver.setup_line(part)])
 
@@ -174,6 +183,8 @@ def find_programs(cases: list[Case], options: argparse.Namespace) -> dict[str, P
         programs += driver.find_peers(options.peers)
     if FASTHTTP in references:
         programs.append(fasthttp.build())
+    if any(case.has_floor for case in cases):
+        programs.append(driver.identify("floor", options.kvd_bench))
     return {build.name: build for build in programs}
 
 

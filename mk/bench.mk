@@ -2,7 +2,7 @@
 
 .PHONY: bench budgets bench-list bench-commands bench-collections bench-shapes bench-scaling bench-listing bench-aims \
 	bench-instructions bench-eviction bench-backups bench-mirror bench-failover bench-cluster bench-partitions bench-isolation \
-	bench-unpipelined bench-chart kvd-bench
+	bench-unpipelined bench-defaults bench-chart kvd-bench
 
 bench: ## Compare the engine with other maps; takes a minute, 1 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -49,9 +49,12 @@ bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every da
 		$(addprefix --release=,$(RELEASE)) $(call bench_output,commands.json,commands steps mixes)
 
 # The published table needs a baseline.
-bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp and BASELINE; takes 2 minutes for each of ROUNDS=5
+bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp, a floor and BASELINE; takes 2 minutes for each of ROUNDS=5
 	$(call benchmark,unpipelined) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
 		$(if $(BASELINE),--baseline=$(BASELINE) $(call bench_output,unpipelined.json))
+
+bench-defaults: $(RELEASE_BUILD) #: Compare the default settings with Valkey's under a plain valkey-benchmark, on shared cores; takes 2 minutes
+	$(call benchmark,defaults) $(bench_peers) $(bench_rounds) $(call bench_output,defaults.json)
 
 bench-collections: $(RELEASE_BUILD) #: Compare the CPU time and memory of collections with up to 5 million members with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
@@ -122,6 +125,6 @@ bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_B
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes
 
-bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-commands and bench-unpipelined; measures nothing
+bench-chart: #: Update the README's chart and tables, and the manual's tables, from the files in bench/results; measures nothing
 	$(PYTHON) bench/chart.py
 	$(PYTHON) bench/publish.py

@@ -2,14 +2,15 @@
 
 import contextlib
 import http.client
-import json
 
-from driver import CORES, Program, expect_equal
+from driver import Program, expect_equal
 
-from harness.checks import TIMEOUT_S, expect, wait_until
+from harness.checks import TIMEOUT_S, expect
 from harness.commands import ROOT, TARGET_DIR, output, run
 from harness.process import Lab, Process
 from harness.programs import program
+
+from . import minimal_server
 
 # The Debian package with the source code of fasthttp.
 PACKAGE = "golang-github-valyala-fasthttp-dev"
@@ -29,17 +30,8 @@ def build() -> Program:
 
 
 def start(lab: Lab, server: Program, keys: int) -> tuple[Process, int]:
-    """Starts the server on the first core, and returns it with its port. It generates its keys itself."""
-    process = Process(lab, "fasthttp", [server.path, f"--keys={keys}", "--value-bytes=64"], cpus=CORES[:1])
-    process.start()
-
-    def has_printed_address() -> bool:
-        process.expect_running()
-        return process.log.read_text().endswith("\n")
-
-    wait_until("the address of fasthttp", has_printed_address)
-    address = json.loads(process.log.read_text())["listen"][0]
-    return process, int(address.rpartition(":")[2])
+    """Starts the server, and returns it with its port."""
+    return minimal_server.start(lab, "fasthttp", [server.path], keys)
 
 
 def expect_same_headers(port: int, kvd_port: int, path: str) -> None:
