@@ -21,6 +21,8 @@ MACROS = {
     "LONG": "l" * 60_000,
     # JSON needs six bytes for each of these characters.
     "CONTROL": "\x01" * 2_000_000,
+    # A command with a reply of this size still runs on the worker.
+    "MEDIUM": "v" * 250_000,
     "MEGABYTE": "v" * 1_000_000,
     "VALUE": "v" * 4_000_000,
     # This is just below the limit for values.

@@ -53,7 +53,7 @@ SAMPLE = {
     },
     Topology.PARTITIONS: {
         Behaviour.READ: "mget-reply blpop-blocked",
-        Behaviour.NO_READ: "many-lranges",
+        Behaviour.NO_READ: "many-lranges hgetex-medium",
         Behaviour.PARTIAL: "many-sets",
     },
 }

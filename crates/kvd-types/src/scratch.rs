@@ -29,7 +29,11 @@ thread_local! {
     /// The size below which a reservation needs no meter. It is 0 exactly if the thread has one.
     static BYTES_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
     static METER: RefCell<Option<Box<dyn Meter>>> = const { RefCell::new(None) };
+    static REPLY_CHECK: Cell<Option<ReplyCheck>> = const { Cell::new(None) };
 }
+
+/// Returns whether a brief write may commit although its reply has this size.
+pub type ReplyCheck = fn(usize) -> bool;
 
 /// Restores the thread's previous limit, also after a panic.
 struct Scope {
@@ -50,6 +54,24 @@ impl Drop for Scope {
 pub fn briefly<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     let _scope = Scope { outer_bytes_max: BYTES_MAX.replace(bytes_max) };
     work()
+}
+
+/// Removes the thread's [`ReplyCheck`], also after a panic.
+struct ReplyScope;
+
+impl Drop for ReplyScope {
+    #[inline]
+    fn drop(&mut self) {
+        REPLY_CHECK.set(None);
+    }
+}
+
+/// Works like [`briefly`], and also refuses a write whose reply does not pass `check`. Calls must not be nested.
+#[inline]
+pub fn briefly_checked<T>(bytes_max: usize, check: Option<ReplyCheck>, work: impl FnOnce() -> T) -> T {
+    REPLY_CHECK.set(check);
+    let _scope = ReplyScope;
+    briefly(bytes_max, work)
 }
 
 /// Runs `work`, and passes its reservations to `meter`.
@@ -83,7 +105,8 @@ pub fn confirm() -> Result<(), Error> {
 /// Announces the reply of a write that has not committed yet. It fails like [`reserve`].
 #[inline]
 pub fn admit_reply(bytes: usize) -> Result<(), Error> {
-    if bytes < BYTES_MAX.get() { Ok(()) } else { ask(&|meter| meter.admit_reply(bytes)) }
+    let is_admitted = bytes < BYTES_MAX.get() && REPLY_CHECK.get().is_none_or(|check| check(bytes));
+    if is_admitted { Ok(()) } else { ask(&|meter| meter.admit_reply(bytes)) }
 }
 
 /// Returns the limit that [`briefly`] has set, or `usize::MAX` if there is none.
@@ -130,5 +153,14 @@ pub(crate) mod tests {
 
         assert_eq!(reserve(1 << 30), Ok(()));
         assert_eq!(briefly(100, || [confirm(), reserve(100), confirm()]), [Ok(()), REFUSED, REFUSED]);
+    }
+
+    #[test]
+    fn a_reply_check_applies_only_to_the_replies_of_its_own_work() {
+        let results =
+            briefly_checked(100, Some(|bytes| bytes <= 10), || [reserve(99), admit_reply(10), admit_reply(11)]);
+        assert_eq!(results, [Ok(()), Ok(()), REFUSED]);
+
+        assert_eq!(briefly(100, || admit_reply(11)), Ok(()));
     }
 }

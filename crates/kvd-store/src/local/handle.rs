@@ -7,7 +7,8 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::{Engine, Position, Scope, Worker, Writer};
-use kvd_types::{Command, Deferral, Error, Key, LimitExceeded, Limits, Reply, Revision, scratch};
+use kvd_types::scratch::{self, ReplyCheck};
+use kvd_types::{Command, Deferral, Error, Key, LimitExceeded, Limits, Reply, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::optimistic::Optimistic;
@@ -17,7 +18,7 @@ use super::visibility_wait::VisibilityWaiters;
 use crate::access::is_read;
 use crate::blocking::{self, LONG_WORK_BYTES};
 use crate::budget::CLIENTS;
-use crate::budget::claims::{Claims, encoded_bytes};
+use crate::budget::claims::{self, Claims, encoded_bytes};
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 
@@ -59,6 +60,14 @@ impl Local {
         let mut worker = self.worker.borrow_mut();
         worker.follow_memory_policy();
         work(&mut worker)
+    }
+
+    /// Works like [`Local::with_worker`], for commands that are deferred if they need more memory than a client's turn allows.
+    #[inline]
+    fn briefly<R>(&self, work: impl FnOnce(&mut Worker) -> R) -> R {
+        // A replica's client can be on another node. This node's budget does not show whether that node has memory for a reply.
+        let reply_check = self.storage.partition.is_some().then_some(claims::covers as ReplyCheck);
+        scratch::briefly_checked(CLIENTS.turn_bytes(), reply_check, || self.with_worker(work))
     }
 
     /// Lends this thread's optimistic transaction to `work`, which must return it.
@@ -110,9 +119,7 @@ impl Local {
         };
 
         let attempt = || {
-            let executed = scratch::briefly(CLIENTS.turn_bytes(), || {
-                self.with_worker(|worker| execute(&self.storage, worker, &call, cx.limits, brief, Scope::Brief))
-            });
+            let executed = self.briefly(|worker| execute(&self.storage, worker, &call, cx.limits, brief, Scope::Brief));
             match deferral_of(&executed) {
                 Some(deferral) => Err(deferral),
                 None => Ok(executed),
@@ -235,11 +242,8 @@ impl Local {
         mut each: impl FnMut(Result<Reply, Error>, Position),
     ) {
         self.storage.tick_for(commands);
-        scratch::briefly(CLIENTS.turn_bytes(), || {
-            self.with_worker(|worker| {
-                self.engine()
-                    .execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
-            });
+        self.briefly(|worker| {
+            self.engine().execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
         });
     }
 

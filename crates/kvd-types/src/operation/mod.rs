@@ -112,7 +112,7 @@ impl Operation<'_> {
 
         // The function may have ignored a failed reservation, for example while it encoded a message.
         scratch::confirm()?;
-        if !operands.is_brief() && self.writes() {
+        if self.writes() {
             scratch::admit_reply(answer.size())?;
         }
         Ok(answer)
