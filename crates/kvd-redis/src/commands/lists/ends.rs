@@ -3,11 +3,14 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Direction, Draft};
-use kvd_types::{Answer, Call, Error, Item, Kind, Operands, Wait};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands, Wait, scratch};
 
 use super::ranks::{len, write_elements};
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, key_count, timeout, wrong_arity};
 use crate::members::{charge_bytes, wait};
+
+/// A moved element is copied out of its list, and then into the other list and into that list's edits.
+const MOVED_ELEMENT_COPIES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq)]
 enum End {
@@ -180,6 +183,7 @@ fn move_element(
         return Ok(());
     };
     charge_bytes(operands, element.len())?;
+    scratch::reserve(MOVED_ELEMENT_COPIES * element.len())?;
     let element = element.to_vec();
 
     // If both keys are the same, Redis notifies the push before the pop. The order does not affect the result.
