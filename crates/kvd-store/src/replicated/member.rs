@@ -48,6 +48,11 @@ const NODE_THREADS: usize = 2;
 /// The size of the in-memory cache of recent log entries.
 pub(crate) const NEWEST_BYTES: u64 = 8 << 20;
 
+/// How long an idle thread of the cluster's runtime waits for work before it exits. Each slow step moves the other tasks to a
+/// spare thread, and a busy machine starts many of those. With Tokio's 10 s, they would take turns and never exit, and each keeps
+/// up to a megabyte in the allocator's cache.
+const SPARE_THREAD_LIFETIME: Duration = Duration::from_millis(5);
+
 pub struct Member {
     cluster: Arc<Cluster>,
     links: Links,
@@ -71,8 +76,9 @@ pub struct Member {
 
 /// Creates the runtime for communication between members.
 pub(crate) fn runtime(threads: usize) -> anyhow::Result<Runtime> {
-    let runtime = Builder::new_multi_thread().worker_threads(threads).thread_name("kvd-cluster").enable_all().build();
-    runtime.context("cannot start the cluster's threads")
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).thread_name("kvd-cluster").thread_keep_alive(SPARE_THREAD_LIFETIME).enable_all();
+    builder.build().context("cannot start the cluster's threads")
 }
 
 /// Returns the Raft settings for a member that caches `newest_bytes` of its log in memory.
