@@ -183,6 +183,8 @@ REDIS_CASES = [
     redis("exec-values", "multi", *["set @new MEGABYTE"] * 4, "exec"),
     redis("exec-commands", "multi", *["incr @new"] * 20_000, "exec"),
     redis("exec-reply", "multi", *["lrange @page 0 -1"] * 20, "exec"),
+    # Most of these transactions have encoded a part of their reply when they must wait for memory.
+    redis("exec-partial-replies", "multi", *["lrange @page 0 -1"] * 20, "exec", clients=300),
     redis("discard-values", "multi", *["set @new MEGABYTE"] * 4, "discard"),
     redis("watch-key", "watch [#LONG]70"),
     redis("client-tracking-keys", "hello 3", "client tracking on", "exists [k#]", errors=NOT_WITH_PARTITIONS),

@@ -42,7 +42,9 @@ SAMPLE = {
             "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset "
             "get-export-long-member post-redis-pipeline-small-store"
         ),
-        Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages script-show-value",
+        Behaviour.NO_READ: (
+            "many-lranges many-gets escaped-mget escaped-redis subscribe-messages script-show-value exec-partial-replies"
+        ),
         Behaviour.PARTIAL: "many-sets exec-values post-mset-value",
     },
     Topology.LEADER: {Behaviour.READ: "many-sets", Behaviour.NO_READ: "many-lranges"},

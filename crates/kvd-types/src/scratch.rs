@@ -6,8 +6,9 @@
 //! | Caller | A reservation succeeds |
 //! |---|---|
 //! | [`briefly`], on a thread that serves other clients | If it is below a fixed size |
+//! | [`briefly_checked`], on such a thread | Likewise, and the reply of a write must also pass a [`ReplyCheck`] |
 //! | [`metered`], on a thread of the command's own | If a [`Meter`] grants it |
-//! | Neither, as in background work | Always |
+//! | None of these, as in background work | Always |
 //!
 //! A command that fails with [`Deferral::Memory`] has changed nothing, so its caller can run it again with more memory.
 

@@ -157,6 +157,14 @@ pub(crate) async fn execute_with(
     }
 }
 
+/// Frees what a refused transaction has encoded so far, because that memory has no charge while the request waits.
+#[cold]
+fn discard_encoded_replies(command: &Command<'_>) {
+    if let Command::Transaction(Transaction { encoder: Some(encoder), .. }) = command {
+        encoder.restart();
+    }
+}
+
 async fn execute_within_budget(
     session: &mut Session<'_>,
     long_run: &LongRun<'_>,
@@ -178,6 +186,7 @@ async fn execute_within_budget(
         let executed = session.execute(command, needs_values, long_run).await;
         if claims::is_refused() {
             long_run.release();
+            discard_encoded_replies(&command);
         }
         executed
     };

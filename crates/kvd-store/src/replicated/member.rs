@@ -50,7 +50,7 @@ pub(crate) const NEWEST_BYTES: u64 = 8 << 20;
 
 /// How long an idle thread of the cluster's runtime waits for work before it exits. Each slow step moves the other tasks to a
 /// spare thread, and a busy machine starts many of those. With Tokio's 10 s, they would take turns and never exit, and each keeps
-/// up to a megabyte in the allocator's cache.
+/// freed memory in its cache of the allocator.
 const SPARE_THREAD_LIFETIME: Duration = Duration::from_millis(5);
 
 pub struct Member {
