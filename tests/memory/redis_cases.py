@@ -161,6 +161,8 @@ REDIS_CASES = [
     *table("key", "get LONG; set newLONG v; del newLONG; keys LONG", depth=70),
     redis("quit-pipeline", *["get @small"] * 1000, "quit", clients=100),
     redis("scan-page", "scan 0 count 1000", "scan 0", "randomkey", clients=100, depth=10),
+    # Each of these scans can start a blocking thread.
+    redis("scan-threads", "scan 0 count 1000", clients=400, depth=10),
     redis("hgetex-medium", "hgetex @new persist fields 1 field", setup="hset @new field MEDIUM", clients=500, depth=2),
     redis("exec-medium", "multi", *["lindex @new 0"] * 3, "incr @new1", "exec", setup="rpush @new MEDIUM", clients=300),
     redis("dump-paged", "dump @paged"),

@@ -1,7 +1,7 @@
 //! Runs slow work on the blocking thread pool so that it does not stall connections.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
 use kvd_engine::{Awaited, Waiter, no_touch};
@@ -17,7 +17,18 @@ pub const LONG_WORK_BYTES: usize = 256 << 10;
 /// The number of arguments, keys or commands above which a request is handled on a blocking thread.
 pub const MANY_ITEMS: usize = 4_096;
 
+/// The number of threads that may keep freed memory in the allocator's caches. A burst of requests can start hundreds of threads,
+/// which then take turns and therefore do not exit.
+const CACHING_THREADS_MAX: usize = 8;
+
 type AnyResult = Box<dyn Any + Send>;
+
+/// Each living thread that has run work holds a clone of this value.
+static THREADS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
+thread_local! {
+    static THIS_THREAD: Arc<()> = Arc::clone(&THREADS);
+}
 
 tokio::task_local! {
     static KEPT: Option<Arc<dyn Any + Send + Sync>>;
@@ -47,13 +58,23 @@ async fn run_boxed(work: Box<dyn FnOnce(Awaited) -> AnyResult + Send>) -> Result
     let is_no_touch = no_touch::is_on();
     let work = move || {
         let _kept = kept;
-        no_touch::with(is_no_touch, || work(awaited))
+        let result = no_touch::with(is_no_touch, || work(awaited));
+        limit_thread_caches();
+        result
     };
 
     tokio::task::spawn_blocking(work).await.map_err(|error| {
         error!(%error, "a request failed");
         StoreError::Internal
     })
+}
+
+/// Empties this thread's cache of the allocator if the pool has many threads, because no budget covers those caches.
+fn limit_thread_caches() {
+    let threads = THIS_THREAD.with(Arc::strong_count) - 1;
+    if threads > CACHING_THREADS_MAX {
+        kvd_alloc::flush_thread_cache();
+    }
 }
 
 /// Works like [`run`], and adds what `work` allocates to the current request's claims. `work` must stop without any effect if a
