@@ -176,6 +176,22 @@ fn a_write_waits_until_other_stores_have_dropped_their_history() {
 }
 
 #[test]
+fn a_write_waits_while_a_loading_store_overfills_the_pool_with_its_history() {
+    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let reservation = pool.reservation();
+    let config = Config { memory_pool: Some(pool), memory_bytes_max: SHARE_BYTES, history: 1, ..Config::default() };
+    let writer = Engine::open(config);
+    set(&writer, 1, 100_000).unwrap();
+    reservation.reserve(POOL_BYTES + SHARE_BYTES);
+
+    let write = start_large_write(&writer);
+    assert_eq!(write.recv_timeout(Duration::from_millis(500)), Err(RecvTimeoutError::Timeout));
+
+    reservation.reserve(0);
+    write.recv().unwrap().unwrap();
+}
+
+#[test]
 fn a_write_is_refused_once_other_stores_have_nothing_to_drop() {
     for is_closed in [false, true] {
         let [writer, other] = open_two_with_history();

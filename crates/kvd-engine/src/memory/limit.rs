@@ -192,7 +192,7 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         }
 
         // Check this before measuring, so that the measurement includes all that the other stores have freed.
-        let have_others_shed = write.have_others_shed();
+        let could_others_shed = write.can_others_shed();
 
         // Clean up one slice at a time, and stop as soon as the write fits.
         let more_to_free = clean_up(store, worker);
@@ -228,7 +228,7 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
             return Ok(());
         }
 
-        if !write.wait_for_other_stores(&memory, have_others_shed)? {
+        if !write.wait_for_other_stores(&memory, could_others_shed)? {
             return Err(refuse(store, needed, memory.used));
         }
     }
@@ -272,8 +272,13 @@ impl WaitingWrite<'_> {
         self.fits(memory, memory.used - memory.transient_bytes())
     }
 
-    fn have_others_shed(&self) -> bool {
-        self.shed_request.zip(self.store.pool.as_ref()).is_some_and(|(request, pool)| pool.have_others_shed(request))
+    /// The next maintenance of the pool's other stores drops the history of their deleted keys.
+    fn can_others_shed(&self) -> bool {
+        let Some(pool) = &self.store.pool else { return false };
+
+        self.store.keeps_history()
+            && is_pool_nearly_full(self.store)
+            && !self.shed_request.is_some_and(|request| pool.have_others_shed(request))
     }
 
     /// Waiting for each eviction to replicate would allow only one write per round trip.
@@ -375,14 +380,14 @@ impl WaitingWrite<'_> {
         self.needed >= LARGE_WRITE_BYTES && is_held_by_requests && self.fits(memory, memory.used - memory.held)
     }
 
-    fn wait_for_other_stores(&mut self, memory: &Memory, have_others_shed: bool) -> Result<bool, Error> {
+    fn wait_for_other_stores(&mut self, memory: &Memory, could_others_shed: bool) -> Result<bool, Error> {
         let store = self.store;
 
-        // The next maintenance of the pool's other stores drops the history of their deleted keys.
-        let awaits_history = store.keeps_history() && is_pool_nearly_full(store) && !have_others_shed;
+        // The pool can have shrunk since the measurement, or grown just before it.
+        let awaits_history = could_others_shed || self.can_others_shed();
         // Their evictions free the pool only up to its limit, which does not help a large write.
         let awaits_eviction = volatile_pool(store).is_some() && self.needed < in_flight_bytes_max(store);
-        if !(awaits_history || awaits_eviction) || self.waited >= POOL_TIMEOUT || is_refusing(store, memory) {
+        if !(awaits_history || awaits_eviction) || self.waited >= POOL_TIMEOUT || has_refused(store, memory) {
             return Ok(false);
         }
         request_thread::check_wait()?;
@@ -468,19 +473,32 @@ pub(super) fn used_by_other_stores(store: &EngineState) -> u64 {
 }
 
 pub(super) fn is_refusing(store: &EngineState, memory: &Memory) -> bool {
+    let is_above_limit = memory.used - memory.transient_bytes() > memory.max;
+    has_refused(store, memory) || is_above_limit && !can_evict(store)
+}
+
+/// Returns whether a write was refused, and its cause remains.
+fn has_refused(store: &EngineState, memory: &Memory) -> bool {
     let max = store.total_memory_max();
-    if store.eviction.evicts_any_key() {
-        let evictable_bytes = if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) };
-        return store.last_refusal.still_applies(evictable_bytes, max);
-    }
-    if let Some(pool) = volatile_pool(store) {
+    let obtainable_bytes = if store.eviction.evicts_any_key() {
+        if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) }
+    } else if let Some(pool) = volatile_pool(store) {
         let is_keeping_up = pool.used_bytes() <= max;
-        return store.last_refusal.still_applies(if is_keeping_up { max } else { 0 }, max);
-    }
-    if store.eviction.is_volatile() && store.sequencer.enter().totals().0.expiring > 0 {
-        return store.last_refusal.still_applies(max, max);
-    }
-    store.last_refusal.still_applies(memory.free_bytes(), max) || memory.used - memory.transient_bytes() > memory.max
+        if is_keeping_up { max } else { 0 }
+    } else if can_evict(store) {
+        max
+    } else {
+        memory.free_bytes()
+    };
+
+    store.last_refusal.still_applies(obtainable_bytes, max)
+}
+
+/// Returns whether the policy allows the eviction of any key, or of a key that the store or its pool has.
+fn can_evict(store: &EngineState) -> bool {
+    store.eviction.evicts_any_key()
+        || volatile_pool(store).is_some()
+        || store.eviction.is_volatile() && store.sequencer.enter().totals().0.expiring > 0
 }
 
 pub(super) fn is_pool_nearly_full(store: &EngineState) -> bool {

@@ -32,6 +32,8 @@ struct Shared {
     bytes_max: AtomicU64,
     /// The sum of the bytes that the reservations count.
     store_bytes: AtomicU64,
+    /// The sum of the bytes that are reserved for stores that are closed or loading.
+    reserved_bytes: AtomicU64,
     buffers: Buffers,
     /// See [`MemoryPool::set_other_nodes`].
     remote_buffer_bytes: AtomicU64,
@@ -117,12 +119,18 @@ impl PoolReservation {
     fn update(&self, change: impl FnOnce(&mut Sizes)) {
         let mut sizes = locked(&self.sizes);
         let before = sizes.counted_bytes();
+        let reserved_before = sizes.reserved_bytes;
         change(&mut sizes);
 
         // A decrease wraps around, and so does the addition.
         let growth = sizes.counted_bytes().wrapping_sub(before);
         self.pool.store_bytes.fetch_add(growth, Ordering::Relaxed); // Relaxed: only a size
         self.unused_bytes.store(sizes.counted_bytes() - sizes.used_bytes, Ordering::Relaxed); // Relaxed: only a size
+
+        let reserved_growth = sizes.reserved_bytes.wrapping_sub(reserved_before);
+        if reserved_growth != 0 {
+            self.pool.reserved_bytes.fetch_add(reserved_growth, Ordering::Release); // Release: see `have_others_shed`
+        }
     }
 }
 
@@ -219,8 +227,14 @@ impl PoolAccount {
         self.note_shed(u64::MAX);
     }
 
-    /// Returns whether every other store that is maintained has freed all that it can since `request`.
+    /// Returns whether no store is loading, and every other maintained store has freed all that it can since `request`.
     pub(crate) fn have_others_shed(&self, request: u64) -> bool {
+        // A reservation includes history, which its store can drop only after it has loaded.
+        let reserved_bytes = self.pool.reserved_bytes.load(Ordering::Acquire); // Acquire: pairs with `update`
+        if reserved_bytes > 0 {
+            return false;
+        }
+
         let served_requests = locked(&self.pool.served_requests);
         let stores = served_requests.iter().filter_map(Weak::upgrade);
         let mut others = stores.filter(|served| !Arc::ptr_eq(served, &self.served_request));
