@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_engine::Engine;
 use kvd_failpoints::{Fault, inject_in_process};
-use tokio::task::JoinSet;
+use tokio::task::JoinHandle;
 
 use crate::members::faults::INJECTION_LOCK;
 use crate::members::group::{Group, LONG_ELECTION, overlaps, read, write};
@@ -144,17 +144,25 @@ async fn a_leader_that_is_cut_off_fails_every_batch_in_flight() {
             group.network.cut(other, leader);
         }
 
-        // A slow leader can put any number of writes into its first batch, so writes continue until a second one is in flight.
+        // A slow leader can put any number of writes into its first batch, so writes continue until a second batch is in flight
+        // or the first one has ended.
         let before = overlaps();
-        let mut writes = JoinSet::new();
-        let has_overlapped = async || {
+        let mut writes: Vec<JoinHandle<_>> = Vec::new();
+        let has_enough = async || {
+            if overlaps() > before || writes.first().is_some_and(JoinHandle::is_finished) {
+                return Some(());
+            }
+
             let engine = engine.clone();
             let name = format!("key {}", writes.len() as u64 % WRITERS);
-            writes.spawn(async move { write(&engine, &name, "lost").await });
-            (overlaps() > before).then_some(())
+            writes.push(tokio::spawn(async move { write(&engine, &name, "lost").await }));
+            None
         };
-        until("a second batch in flight", has_overlapped).await;
-        assert!(writes.join_all().await.iter().all(Result::is_err));
+        until("a second batch, or the end of the first", has_enough).await;
+        let has_overlapped = overlaps() > before;
+        for outcome in join_all(writes).await {
+            assert!(outcome.unwrap().is_err());
+        }
 
         let others = group.running.iter().filter(|(id, _)| **id != leader);
         let others: Vec<_> = others.map(|(_, member)| &member.cluster).collect();
@@ -167,6 +175,10 @@ async fn a_leader_that_is_cut_off_fails_every_batch_in_flight() {
         {
             assert_eq!(read(&member.engine, &format!("key {number}")).as_deref(), Some("warm-up"));
         }
+        has_overlapped
     };
-    run(None, scenario).await;
+
+    // A leader stops overlapping batches if its recent ones were slow, and a leader that is cut off cannot revise that decision.
+    // On a starved CPU, the scenario therefore needs several attempts.
+    until("a second batch in flight", async || run(None, scenario).await.then_some(())).await;
 }
