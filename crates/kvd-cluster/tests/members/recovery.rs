@@ -297,6 +297,8 @@ async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost
     let mut group = group_of(3).await;
     let (first, followers) = group.roles().await;
 
+    // An append that is still in flight when the follower restarts would deliver the entries that must be lost.
+    group.network.cut(first, followers[1]);
     group.stop(followers[1]).await;
     let copy = group.disks[&followers[0]].copy();
     for number in 0..20 {
@@ -309,6 +311,7 @@ async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost
     group.start(followers[0]).await;
     group.start(followers[1]).await;
     group.purge().await;
+    group.network.heal();
 
     for _restart in 0..2 {
         group.start(first).await;
