@@ -165,6 +165,10 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
 
     // The server takes a snapshot on its own.
     while limited.stats().unwrap().durability.snapshot_revision <= overfilled {}
+
+    // The snapshot can precede the last write, which a kill may lose until the journal has it.
+    let last_write = Some(limited.stats().unwrap().revision);
+    while limited.stats().unwrap().durability.revision_durable < last_write {}
     server.kill();
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 2);
