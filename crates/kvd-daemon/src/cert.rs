@@ -155,19 +155,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(server(dir.path(), &[]).unwrap_err().to_string().contains("--host"));
 
-        server(dir.path(), &["db1.example".to_owned(), "10.0.0.5".to_owned()]).unwrap();
+        let hosts = ["db1.example".to_owned(), "10.0.0.5".to_owned()];
+        assert_eq!(server(dir.path(), &hosts).unwrap(), ExitCode::SUCCESS);
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         let first = read("server.pem");
         let ca = read("ca.pem");
 
-        server(dir.path(), &[]).unwrap();
+        assert_eq!(server(dir.path(), &[]).unwrap(), ExitCode::SUCCESS);
         let second = read("server.pem");
         assert!(second != first && second.starts_with("hosts: db1.example 10.0.0.5\n") && read("ca.pem") == ca);
         for (name, mode) in [("server.pem", 0o644), ("ca.pem", 0o644), ("ca.key", 0o600)] {
             assert_eq!(fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777, mode, "{name}");
         }
 
-        client(dir.path(), "worker").unwrap();
+        assert_eq!(client(dir.path(), "worker").unwrap(), ExitCode::SUCCESS);
         assert!(read("worker.pem").contains("BEGIN CERTIFICATE") && read("worker.key").contains("PRIVATE KEY"));
 
         for name in ["a/b", "ca", "server", "v1.2", "worker-"] {

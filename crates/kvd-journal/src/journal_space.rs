@@ -217,7 +217,7 @@ impl JournalSpace {
     pub(crate) fn take(&self, bytes: u64, kept: u64) -> bool {
         let subtract = |free: u64| free.checked_sub(bytes).filter(|rest| *rest >= kept);
         // Relaxed is enough: the space was fsynced before it was added to the count.
-        self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok()
+        self.free.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok()
     }
 
     pub(crate) fn release(&self, bytes: u64) {

@@ -75,7 +75,12 @@ impl Node {
         let count = if shares_fields { self.fields.len() } else { block.number()? };
         let mut strings = reserve_strings(input, block, count.saturating_mul(2))?;
         for index in 0..count {
-            strings.push(if shares_fields { self.fields[index].clone() } else { block.element()? });
+            let shared_field = self.fields.get(index).filter(|_| shares_fields);
+            let field = match shared_field {
+                Some(field) => field.clone(),
+                None => block.element()?,
+            };
+            strings.push(field);
             strings.push(block.element()?);
         }
 

@@ -237,9 +237,9 @@ fn stop_under_load_loses_nothing_and_is_clean() {
 
     server.restart();
     let client = client(&server);
-    for writer in 0..WRITERS {
+    for (writer, acknowledged) in load.acknowledged.iter().enumerate() {
         let found = number(&client, &format!("left{writer}"));
-        let acknowledged = load.acknowledged[writer].load(Ordering::Relaxed); // Relaxed: the threads were joined.
+        let acknowledged = acknowledged.load(Ordering::Relaxed); // Relaxed: the threads were joined.
         assert!(found >= acknowledged, "{found} of {acknowledged}");
     }
 }

@@ -99,7 +99,7 @@ fn pairs(reply: &RedisReply) -> Vec<(String, String)> {
         _ => String::new(),
     };
     let RedisReply::Array(items) = reply else { return Vec::new() };
-    items.chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
+    items.as_chunks().0.iter().map(|[name, value]| (text(name), text(value))).collect()
 }
 
 fn unknown(name: &str) -> Failure {

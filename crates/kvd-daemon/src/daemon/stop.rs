@@ -25,21 +25,16 @@ pub(crate) fn stop(config: &Config, which: &ServerSelector, ending: &StopArgs) -
     }
 
     match found {
-        Some(instance) => terminate(&instance, config, ending),
-        None => {
-            print_line(&which.not_found(config)?)?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Some(instance) => terminate(&instance, config, ending)?,
+        None => print_line(&which.not_found(config)?)?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Sends SIGTERM and waits for the process to exit.
-pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs) -> anyhow::Result<()> {
     let timeout = ending.timeout.unwrap_or(config.stop_timeout + MARGIN);
-    let not_running = || {
-        print_line(&instance.not_running_message())?;
-        Ok(ExitCode::SUCCESS)
-    };
+    let not_running = || print_line(&instance.not_running_message());
 
     let Some(pid) = running::holder(instance)? else { return not_running() };
     let number = pid.as_raw_nonzero();
@@ -72,8 +67,7 @@ pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs)
             humantime::format_duration(timeout)
         );
     }
-    print_line(&format!("kvd has stopped (pid {number})"))?;
-    Ok(ExitCode::SUCCESS)
+    print_line(&format!("kvd has stopped (pid {number})"))
 }
 
 /// Fails if a clean shutdown would lose data that exists only in the server's memory. The error explains how to save

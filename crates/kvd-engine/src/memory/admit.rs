@@ -342,7 +342,7 @@ impl Overdraft {
             (needed == 0 || after <= reserve_max).then_some(after)
         };
         // Relaxed: the value is only a size.
-        let is_reserved = store.drain_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
+        let is_reserved = store.drain_reserve.try_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
         if fits || is_reserved { Ok(()) } else { Err(limit::refuse(store, needed, used).into()) }
     }
 }

@@ -194,10 +194,13 @@ impl Decoder<'_> {
                 [_, b'n', ..] => ('\n', 2),
                 [_, b'r', ..] => ('\r', 2),
                 [_, b't', ..] => ('\t', 2),
-                [_, b'u', ..] => match char::decode_utf16(rest[plain..].chunks_exact(6).map_while(code_unit)).next() {
-                    Some(Ok(character)) => (character, 6 * character.len_utf16()),
-                    _ => break "invalid unicode escape code",
-                },
+                [_, b'u', ..] => {
+                    let (escapes, _) = rest[plain..].as_chunks();
+                    match char::decode_utf16(escapes.iter().map_while(code_unit)).next() {
+                        Some(Ok(character)) => (character, 6 * character.len_utf16()),
+                        _ => break "invalid unicode escape code",
+                    }
+                }
                 _ => break "invalid escape code",
             };
             self.string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -209,7 +212,7 @@ impl Decoder<'_> {
     }
 }
 
-fn code_unit(escape: &[u8]) -> Option<u16> {
+fn code_unit(escape: &[u8; 6]) -> Option<u16> {
     escape
         .strip_prefix(b"\\u")?
         .iter()

@@ -155,7 +155,7 @@ impl Backend {
     /// Publishes this node's zone and client addresses. On the leader, also removes members that are neither listed nor
     /// reachable, such as the old ID of a node that has returned at another address.
     pub async fn maintain(&self, addresses: &ClientAddresses) -> Infallible {
-        let Some(member) = &self.member else { return pending().await };
+        let Some(member) = &self.member else { pending().await };
         let cluster = member.cluster();
         let mut ticks = every(PERIOD);
         let mut absent_since = BTreeMap::new();

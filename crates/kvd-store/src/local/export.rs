@@ -492,7 +492,7 @@ mod tests {
         let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
         let mut worker = engine.worker();
         let buffers = Buffers::default();
-        for begin in [b'd', b'a', b'c', b'b'] {
+        for begin in *b"dacb" {
             let key = Key::new(vec![begin; KEY_BYTES_CEILING]).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }

@@ -80,7 +80,7 @@ struct Slot<'v> {
 /// The keys of a running operation. Each method takes the position of a key in [`Operation::keys`](super::Operation::keys).
 pub struct Operands<'v> {
     /// Most operations have one key, which needs no allocation.
-    slots: SmallVec<[Slot<'v>; 1]>,
+    slots: SmallVec<Slot<'v>, 1>,
     now_ms: u64,
     account: &'v MemoryAccount,
     budget: Cell<usize>,
@@ -98,7 +98,7 @@ impl<'v> Operands<'v> {
         Environment { now_ms, seed, budget, account }: Environment<'v>,
     ) -> Operands<'v> {
         let slots = match keys {
-            [_] => SmallVec::from_buf([Slot { first: 0, value: value_of(0), change: Change::None }]),
+            [_] => SmallVec::from([Slot { first: 0, value: value_of(0), change: Change::None }]),
             _ => slots_of(keys, value_of),
         };
         Operands {
@@ -368,7 +368,7 @@ impl<'v> Operands<'v> {
 fn slots_of<'v>(
     keys: &[OperationKey<'_>],
     mut value_of: impl FnMut(usize) -> Option<ValueRef<'v>>,
-) -> SmallVec<[Slot<'v>; 1]> {
+) -> SmallVec<Slot<'v>, 1> {
     let mut firsts = BTreeMap::new();
     let slot = |at: usize| {
         let first = if keys.len() <= COMPARED_KEYS_MAX {

@@ -56,7 +56,7 @@ impl Store<'_> {
 /// Returns a string in a map, which RESP2 represents as a flat array.
 fn field<'a>(map: &'a RedisReply, name: &str) -> Option<&'a Bytes> {
     let RedisReply::Array(items) = map else { return None };
-    items.chunks_exact(2).find_map(|pair| match pair {
+    items.as_chunks().0.iter().find_map(|pair| match pair {
         [RedisReply::Bytes(found), RedisReply::Bytes(value)] if found == name => Some(value),
         _ => None,
     })

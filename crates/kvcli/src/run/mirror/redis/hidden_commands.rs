@@ -61,7 +61,7 @@ async fn target_commands(target: &Client) -> Result<Vec<(String, (u32, u32))>, F
 
 /// Iterates over a map, which RESP2 represents as a flat array.
 fn fields(map: &[RedisReply]) -> impl Iterator<Item = (&str, &RedisReply)> {
-    map.chunks_exact(2).filter_map(|pair| Some((text(&pair[0])?, &pair[1])))
+    map.as_chunks().0.iter().filter_map(|[name, value]| Some((text(name)?, value)))
 }
 
 fn text(reply: &RedisReply) -> Option<&str> {

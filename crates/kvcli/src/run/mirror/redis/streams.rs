@@ -16,8 +16,9 @@ impl Fields {
     }
 
     fn take(&mut self, name: &str) -> Option<RedisReply> {
-        let is_named = |pair: &&mut [RedisReply]| matches!(&pair[0], RedisReply::Bytes(found) if found == name);
-        Some(std::mem::replace(&mut self.0.chunks_exact_mut(2).find(is_named)?[1], RedisReply::Null))
+        let (pairs, _) = self.0.as_chunks_mut();
+        let [_, value] = pairs.iter_mut().find(|[key, _]| matches!(key, RedisReply::Bytes(found) if found == name))?;
+        Some(std::mem::replace(value, RedisReply::Null))
     }
 }
 
@@ -34,7 +35,7 @@ fn count(reply: RedisReply) -> Option<u64> {
 pub(super) fn entries(reply: RedisReply) -> Option<Vec<Member>> {
     let entry = |entry| {
         let [entry_id, fields] = <[_; 2]>::try_from(array(entry)?).ok()?;
-        let fields = strings(fields)?.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+        let fields = strings(fields)?.as_chunks().0.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
         Some(Member::Entry { id: Some(id(entry_id)?), fields })
     };
     array(reply)?.into_iter().map(entry).collect()

@@ -219,8 +219,10 @@ impl ValueReader {
                 if is_full { Step::List } else { Step::Done }
             }
             Step::SortedSet => {
-                let scored = |pair: &[Bytes]| Some(Member::Scored { value: pair[0].clone(), score: number(&pair[1])? });
-                let is_full = self.add_page(strings(reply)?.chunks_exact(2).map(scored).collect::<Option<_>>()?, emit);
+                let scored =
+                    |[value, score]: &[Bytes; 2]| Some(Member::Scored { value: value.clone(), score: number(score)? });
+                let members = strings(reply)?.as_chunks().0.iter().map(scored).collect::<Option<_>>()?;
+                let is_full = self.add_page(members, emit);
                 if is_full { Step::SortedSet } else { Step::Done }
             }
             Step::StreamEntries => {
@@ -261,14 +263,14 @@ impl ValueReader {
         emit: &mut dyn FnMut(Record),
     ) -> Step {
         let mut members = Vec::new();
-        for (at, pair) in fields.chunks_exact(2).enumerate() {
+        for (at, [field, value]) in fields.as_chunks().0.iter().enumerate() {
             let expires_at_ms = match expiries.get(at) {
                 // The field has expired or was deleted meanwhile.
                 Some(RedisReply::Integer(-2)) => continue,
                 Some(RedisReply::Integer(at_ms)) => u64::try_from(*at_ms).ok(),
                 _ => None,
             };
-            members.push(Member::Field { field: pair[0].clone(), value: pair[1].clone(), expires_at_ms });
+            members.push(Member::Field { field: field.clone(), value: value.clone(), expires_at_ms });
         }
 
         self.add_page(members, emit);
