@@ -56,7 +56,7 @@ check-javascript: has-console-packages has-example-packages has-test-packages
 	examples/node_modules/.bin/eslint --config examples/eslint.config.js $(SCENARIOS)
 	examples/node_modules/.bin/prettier --config examples/package.json --check $(SCENARIOS)/*.ts
 	console/node_modules/.bin/eslint --config console/eslint.config.js $(OTHER_JAVASCRIPT)
-	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
+	cd console && node_modules/.bin/tsc --ignoreConfig --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
 		--types node $(abspath $(TYPED_JAVASCRIPT))
 
 # Lints the chart in each mode, checks what it renders, and validates the Compose file.

@@ -24,15 +24,15 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95.0 --profile minimal --component rustfmt,clippy
-          rustup default 1.95.0
+          rustup toolchain install 1.100.1 --profile minimal --component rustfmt,clippy
+          rustup default 1.100.1
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       # The script installs Debian packages and creates namespaces, so it runs as root, with the tools installed above.
       - name: Run .ci/run
         run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run

@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { EventSourceParserStream } from "eventsource-parser/stream";
-import { HttpError, exitWithUsage, request } from "./kvd.js";
+import { HttpError, exitWithUsage, request } from "./kvd.ts";
 
 /** An item of an export, or an event of a watch. */
 interface Item {

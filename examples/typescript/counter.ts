@@ -1,6 +1,6 @@
 // Increments a counter atomically, and prints its new value.
 
-import { exitWithUsage, keyPath, request } from "./kvd.js";
+import { exitWithUsage, keyPath, request } from "./kvd.ts";
 
 /** Adds `amount` to a counter and returns the sum. A missing key counts as 0. */
 async function increment(key: string, amount: bigint): Promise<bigint> {

@@ -1,6 +1,6 @@
 // Adds jobs to a queue, or works on them. Every job runs at least once, even if its worker crashes.
 
-import { exitWithUsage, hasStatus, keyPath, request } from "./kvd.js";
+import { exitWithUsage, hasStatus, keyPath, request } from "./kvd.ts";
 
 const headers = { "Content-Type": "application/json" };
 

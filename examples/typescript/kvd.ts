@@ -3,11 +3,11 @@
 const BASE_URL = (process.env.KVD_URL ?? "http://127.0.0.1:7480").replace(/\/$/, "");
 
 export class HttpError extends Error {
-  constructor(
-    readonly status: number,
-    problem: string,
-  ) {
+  readonly status: number;
+
+  constructor(status: number, problem: string) {
     super(`${status} ${problem}`);
+    this.status = status;
   }
 }
 

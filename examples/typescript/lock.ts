@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
-import { exitWithUsage, hasStatus, keyPath, request } from "./kvd.js";
+import { exitWithUsage, hasStatus, keyPath, request } from "./kvd.ts";
 
 /** Creates the lock's key. Waits while the key exists, which means that another client holds the lock. */
 async function acquire(key: string): Promise<Response> {

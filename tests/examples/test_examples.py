@@ -39,7 +39,7 @@ class Examples:
             return [sys.executable, "-B", f"python/{example}.py", *arguments]
 
         program("example-packages")
-        return [str(program("node")), "--import", "tsx", f"typescript/{example}.ts", *arguments]
+        return [str(program("node")), f"typescript/{example}.ts", *arguments]
 
     def output(self, example: str, *arguments: str) -> str:
         return output(*self.command(example, *arguments), environment=self.server.client_environment(), directory=EXAMPLES)

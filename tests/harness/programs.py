@@ -26,7 +26,7 @@ PROGRAMS_DIR = TARGET_DIR / "peers"
 # Debian's servers are in a directory that is not in every user's PATH.
 SEARCH_PATH = os.pathsep.join([*os.get_exec_path(), "/usr/sbin", "/sbin"])
 
-NODE_VERSION_MIN = 20
+NODE_VERSION_MIN = 26
 
 
 @dataclass(frozen=True)
@@ -149,7 +149,7 @@ VALKEY = Conda("valkey-server=9.1.0")
 KUBERNETES = Conda("kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16")
 LINTERS = Conda("actionlint=1.7.12 shellcheck=0.11.0")
 # A toolchain with the standard library for macOS, and with its source, from which the one for arm64 Linux is built.
-CROSS_TOOLCHAIN = Conda("rust=1.96.0 rust-src=1.96.0 rust-std-aarch64-apple-darwin=1.96.0 zig=0.15.2")
+CROSS_TOOLCHAIN = Conda("rust=1.100 rust-src=1.100 rust-std-aarch64-apple-darwin=1.100 zig=0.15.2")
 
 PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
     # Packages for Python and Node.js. The libraries' own suites need other versions than the tests.

@@ -24,7 +24,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
   const editor = useEditor(place, onWrite);
   const { value, conflict, isDirty } = editor;
   const action = useAction();
-  const [dialog, setDialog] = useState(/** @type {keyof DIALOGS | null} */ (null));
+  const [dialog, setDialog] = useState(/** @type {keyof typeof DIALOGS | null} */ (null));
   const versions = useRequest(
     async (signal) => (hasHistory && value !== undefined ? readVersions(place, signal) : undefined),
     [value && value.etag],
@@ -90,7 +90,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
           </div>
         </div>`;
     }
-    const open = (/** @type {keyof DIALOGS} */ name) =>
+    const open = (/** @type {keyof typeof DIALOGS} */ name) =>
       html`<button class=${name === "Delete" ? "danger" : undefined} onClick=${() => setDialog(name)}>${name}</button>`;
     if (value.collection) {
       return html`

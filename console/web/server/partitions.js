@@ -21,7 +21,7 @@ const CELLS = {
 /**
  * @param {Api.Partition} partition
  * @param {Api.Partitions["nodes"][number]} node
- * @returns {keyof CELLS}
+ * @returns {keyof typeof CELLS}
  */
 function stateOn({ leader, replicas, wanted }, { id, answers }) {
   if (!replicas.includes(id) && !wanted.includes(id)) return "none";
@@ -67,7 +67,7 @@ export function Partitions() {
     replicas.map((node) => (isReachable(node) ? node : `${node} (unreachable)`)).join(", "),
     ...(replicas.some(isReachable) ? [count(keys), size(bytes)] : ["unknown", "unknown"]),
   ]);
-  const cell = (/** @type {keyof CELLS} */ state, title = "") =>
+  const cell = (/** @type {keyof typeof CELLS} */ state, title = "") =>
     html`<span class="cell ${state}" title=${title}>${CELLS[state][0]}</span>`;
   const totals = Object.entries({
     "without a leader": partitions.filter(({ leader }) => leader === null).length,
@@ -101,7 +101,7 @@ export function Partitions() {
       )}
       <p class="bar quiet">
         ${Object.entries(CELLS).map(
-          ([state, [, name]]) => html`<span class="legend">${cell(/** @type {keyof CELLS} */ (state))} ${name}</span>`,
+          ([state, [, name]]) => html`<span class="legend">${cell(/** @type {keyof typeof CELLS} */ (state))} ${name}</span>`,
         )}
       </p>
       ${
