@@ -216,8 +216,10 @@ pub fn binary(name: &str) -> PathBuf {
 
 /// Returns the path of a workspace binary, or `None` if it has not been built.
 pub(crate) fn find_binary(name: &str) -> Option<PathBuf> {
-    // The test is target/debug/deps/test-0123, and the binary is target/debug/kvd.
-    running_test().ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file())
+    // A test is target/debug/build/PACKAGE/HASH/out/TEST, a tool is target/debug/TOOL, and the binary is target/debug/kvd.
+    let program = running_test();
+    let directories = program.ancestors().skip(1).take(5);
+    directories.map(|directory| directory.join(name)).find(|path| path.is_file())
 }
 
 fn running_test() -> PathBuf {
