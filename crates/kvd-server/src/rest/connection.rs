@@ -31,6 +31,9 @@ use crate::state::State;
 /// Some clients, such as Python's, write a request's head and its body separately. hyper takes over after this time.
 const REMAINDER_TIMEOUT: Duration = Duration::from_millis(10);
 
+/// How long a stopping server can wait for the first request on a connection from another member.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
 /// still get responses. Fails on invalid HTTP or an I/O error.
 pub(crate) async fn serve(
@@ -51,7 +54,7 @@ pub(crate) async fn serve(
     let mut stop_signal = pin!(stop_requested(stopping).fuse());
 
     // Received bytes of requests that have not been handled yet.
-    let mut read = Bytes::new();
+    let mut read = if info.is_forwarded { Box::pin(read_first_request(&socket)).await? } else { Bytes::new() };
     let mut has_waited = false;
     loop {
         if read.is_empty() {
@@ -91,6 +94,21 @@ pub(crate) async fn serve(
             }
         };
     }
+}
+
+/// Waits for the start of the first request, even if the server stops. A member connects only to send a request, and would
+/// have to report an unknown outcome if the connection closed. Returns no bytes after a timeout or at the end of the input.
+async fn read_first_request(socket: &Socket) -> io::Result<Bytes> {
+    let reading = async {
+        loop {
+            socket.readable().await?;
+            let mut input = Vec::with_capacity(SMALL_BYTES);
+            if socket.read(&mut input).await?.is_some() {
+                return Ok(input.into());
+            }
+        }
+    };
+    timeout(FIRST_REQUEST_TIMEOUT, reading).await.unwrap_or(Ok(Bytes::new()))
 }
 
 /// Waits briefly for more of a request, and appends it to `start`.

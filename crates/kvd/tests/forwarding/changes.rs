@@ -49,22 +49,22 @@ const CHANGES: [Change; 4] = [
 ];
 
 /// A connection to the first node's cluster port, as a follower opens it for a client.
-struct Forwarder(BufReader<Outgoing>);
+pub(super) struct Forwarder(BufReader<Outgoing>);
 
 impl Forwarder {
-    async fn connect(nodes: &Nodes, term: u64) -> Forwarder {
+    pub(super) async fn connect(nodes: &Nodes, term: u64) -> Forwarder {
         let secret = fs::read(nodes[0].data_dir().join("cluster.secret")).unwrap();
         let purpose = Purpose::Rest(Client { term: Some(term), ..Client::default() });
         let stream = Links::new(secret.trim_ascii()).unwrap().connect(nodes.peer_address(0), &purpose).await;
         Forwarder(BufReader::new(stream.unwrap()))
     }
 
-    async fn send(&mut self, bytes: &[u8]) {
+    pub(super) async fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.unwrap();
         self.0.flush().await.unwrap();
     }
 
-    async fn read_head(&mut self) -> String {
+    pub(super) async fn read_head(&mut self) -> String {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             assert_ne!(self.0.read_line(&mut head).await.unwrap(), 0, "the connection closed after {head:?}");

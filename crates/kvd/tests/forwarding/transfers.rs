@@ -4,7 +4,9 @@ use std::thread;
 
 use kvd_testkit::{Nodes, RawConnection, RespConnection, Server, resp_request};
 use rustix::process::Signal;
+use serde_json::Value;
 
+use super::changes::Forwarder;
 use super::{member_ids, start_cluster, start_partitions, transfer_to};
 use crate::resp::deployments::{eventually, expect, open};
 use crate::resp::progress::begin_last_attempt;
@@ -140,6 +142,24 @@ fn writes_behind_a_script_continue_when_the_leader_stops() {
         assert!(nodes[0].stop().success());
         1
     });
+}
+
+#[tokio::test]
+async fn a_stopping_leader_returns_the_first_request_of_a_new_connection() {
+    let mut nodes = start_cluster(SETTINGS);
+    let cluster: Value = serde_json::from_slice(&ask(nodes[0].address(), "GET /v1/cluster", b"").body).unwrap();
+    let mut forwarder = Forwarder::connect(&nodes, cluster["term"].as_u64().unwrap()).await;
+    let mut idle = open(&nodes[0]);
+    expect(&mut idle, "PING", &["PONG"]);
+
+    // The server closes its idle connections after the transfer.
+    nodes[0].signal(Signal::TERM);
+    assert_eq!(idle.try_read(), None);
+
+    forwarder.send(&request("POST /v1/incr/late", b"")).await;
+    let head = forwarder.read_head().await;
+    assert!(head.contains("kvd-returned"), "{head}");
+    assert!(nodes[0].wait().success());
 }
 
 #[test]
