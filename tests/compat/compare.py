@@ -246,10 +246,15 @@ def commands_of(kvcli: Path, *parents: str) -> Iterator[str]:
                 yield from commands_of(kvcli, *parents, name)
 
 
+def options_of(kvcli: Path) -> list[str]:
+    """Returns the global options in the help."""
+    return re.findall(r"^ +(?:-\w, )?(--(?!help|version)[\w-]+)", read_help(kvcli, "-h"), re.MULTILINE)
+
+
 def find_gaps(kvcli: Path, cases: list[Case]) -> list[str]:
     """Reports the commands and the global options of a release that no case has."""
     commands = list(commands_of(kvcli))
-    options = re.findall(r"^ +(?:-\w, )?(--(?!help|version)[\w-]+)", read_help(kvcli, "-h"), re.MULTILINE)
+    options = options_of(kvcli)
     assert "backup create" in commands and "--url" in options, "the layout of kvcli's help has changed"
 
     lines = [re.sub(r"^(KVD_\S+ )*", "", case.line) + " " for case in cases]
@@ -302,6 +307,10 @@ def main() -> None:
 
     cases = [*command_cases(), *file_cases()]
     failures = find_gaps(older, cases)
+
+    # An earlier release lacks the global options of later ones.
+    options = options_of(older)
+    cases = [case for case in cases if not case.line.startswith("--") or case.line.split()[0] in options]
     cases = [case for case in cases if re.search(pattern, case.line)]
     if not cases:
         sys.exit(f"error: no line matches {pattern}")

@@ -72,6 +72,7 @@ HELP = "completions bash | man pages"
 OPTIONS = """
     {} | --url {url} {} | --profile one {} | --db 1 {} | --db all {} | --tx {tx} {} | --read local {} | --json {} | --quiet {}
     --output raw {} | --output table {} | --output tsv {} | --output ndjson {} | --output env {}
+    --key-format escaped {} | --yes {}
     KVD_DB=1 {} | KVD_TX={tx} {} | KVD_PROFILE=one {}
 """
 
