@@ -218,8 +218,9 @@ pub fn binary(name: &str) -> PathBuf {
 pub(crate) fn find_binary(name: &str) -> Option<PathBuf> {
     // A test is target/debug/build/PACKAGE/HASH/out/TEST, a tool is target/debug/TOOL, and the binary is target/debug/kvd.
     let program = running_test();
-    let directories = program.ancestors().skip(1).take(5);
-    directories.map(|directory| directory.join(name)).find(|path| path.is_file())
+    let is_test = program.parent()?.ends_with("out");
+    let directory = program.ancestors().nth(if is_test { 5 } else { 1 })?;
+    Some(directory.join(name)).filter(|path| path.is_file())
 }
 
 fn running_test() -> PathBuf {
