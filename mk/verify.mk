@@ -22,7 +22,7 @@ crash: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS := 16
 crash: export KVD_CRASH_IMAGES ?= 1000000
 crash: export KVD_DAMAGED_FILES ?= 1000000
 crash: export KVD_SMALL_DISK_WRITES ?= 1000000
-crash: export KVD_KILL_CYCLES ?= 500
+crash: export KVD_KILL_CYCLES ?= 1000
 crash: export KVD_CRASH_THREADS ?= $(shell getconf _NPROCESSORS_ONLN)
 crash: KVD_CRASH_TESTS ?= every_crash any_workload_left full_disk:: kill_under_load
 crash: ## Run long tests of power failures, damaged files and kills; see docs/internals/testing.md

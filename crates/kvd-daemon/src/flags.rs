@@ -18,7 +18,7 @@ pub(crate) use security::{CertCommand, NewToken, TokenCommand};
 /// kvd: an in-memory key-value store with a REST API and the Redis protocol.
 ///
 /// All data is held in memory, and is recovered from a journal and snapshots after a restart or crash. `--fsync`
-/// controls how many recent writes can be lost in a crash. With `--in-memory`, nothing is persisted.
+/// controls how many recent writes can be lost in a power failure. With `--in-memory`, nothing is persisted.
 #[derive(Parser)]
 #[command(name = "kvd", version, arg_required_else_help = true, after_help = EXAMPLES)]
 pub(crate) struct Flags {

@@ -114,10 +114,10 @@
 //! # Durability
 //!
 //! [`Engine::recover`] opens a store in a data directory, and [`Engine::open`] opens one without persistence. A commit
-//! reserves journal space before it takes any lock, and its encoded effects are queued in SEQ. [`Engine::flush`] writes
-//! the queue to disk. A response may be sent once its position is visible ([`Worker::position`], [`Engine::reached`]);
-//! `flusher` lists each command's position. A snapshot scans the live index ([`SnapshotRun`]) and is consistent once
-//! the journal's tail is replayed on it.
+//! reserves journal space before it takes any lock, and its encoded effects are queued in SEQ. [`Engine::append`] writes
+//! the queue to the journal, and [`Engine::flush`] also fsyncs it. A response may be sent once its position is visible and
+//! in the journal ([`Worker::position`], [`Engine::reached`]); `flusher` lists each command's position. A snapshot scans the
+//! live index ([`SnapshotRun`]) and is consistent once the journal's tail is replayed on it.
 //!
 //! # Memory
 //!
@@ -136,7 +136,7 @@
 //!
 //! # Watches
 //!
-//! [`Engine::watch`] delivers all visible commits in order, from a given revision. The flusher adds the journaled
+//! [`Engine::watch`] delivers all visible commits in order, from a given revision. Each append adds its
 //! batches to a shared feed (`change_feed`). A watch has no queue of its own, and fails once it falls out of the feed. A
 //! standalone store with a journal keeps the feed on disk, and [`Engine::load_for_watches`] reads the parts that watches
 //! need. A store without a journal starts queueing commits when its first watch starts.

@@ -40,6 +40,10 @@ pub enum Fault {
     UnreservedSpace,
     /// A failed fsync is retried.
     SyncRetried,
+    /// Commits that were appended during an fsync count as durable.
+    SyncCoversLaterAppends,
+    /// A response is released before its commit is appended.
+    ReleasedBeforeAppend,
 
     // Bugs in the shared journal.
     /// Copies count as durable before the shared journal is fsynced.

@@ -1,8 +1,8 @@
 //! Per-thread queues of small commits, so that committing threads share no queue and no space counter.
 //!
-//! A thread encodes its commits in a [`Staging`] buffer. Once they have revisions, it copies them to its [`Lane`]. The flusher
-//! takes all lanes at once, and [`merge`] restores the order of the revisions. The caller provides the lock that protects the
-//! lanes.
+//! A thread encodes its commits in a [`Staging`] buffer. Once they have revisions, it copies them to its [`Lane`]. The thread
+//! that appends them takes all lanes at once, and [`merge`] restores the order of the revisions. The caller provides the lock
+//! that protects the lanes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

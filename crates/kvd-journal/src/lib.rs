@@ -9,13 +9,13 @@
 //! |---|---|---|
 //! | [`JournalSpace::reserve`] | committer | reserves space for a [`BatchSize`]; the last step that can reject the write |
 //! | [`Encoded::new`] | committer | encodes the effects, before the commit has a revision |
-//! | [`Writer::append`] | flusher | fills in the revisions and writes the batches as one record, a *group* |
-//! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`] |
+//! | [`Writer::append`] | any, one at a time | fills in the revisions and writes the batches as one record, a *group* |
+//! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`]; with [`Writer::begin_sync`], appends can continue |
 //! | [`Writer::ensure_space`] | flusher | starts the next segment before the current one is full |
 //! | [`Writer::mark`], [`Writer::close`] | flusher | records how much of the journal is durable when no group follows |
 //!
 //! Small commits take a cheaper path. The committer reserves space for many of them at once, and encodes them in a
-//! [`Staging`] buffer. They wait in its own [`Lane`], and the flusher calls [`merge`] and [`Writer::append_runs`].
+//! [`Staging`] buffer. They wait in its own [`Lane`], and the appending thread calls [`merge`] and [`Writer::append_runs`].
 //!
 //! A write either succeeds, is rejected without any effect, or has an unknown outcome because a write or fsync failed
 //! after it was appended. Such a failure is permanent: the kernel may have dropped the dirty pages and report the next
@@ -149,7 +149,7 @@ pub use snapshot::{
     Chunk, Content, ENTRY_BYTES, Entry, EntryRef, FileUsage, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces,
     Purged, Retention, SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
 };
-pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
+pub use writer::{FinishedSync, Options, PendingSync, Policy, SHARED_BYTES_MAX, Writer};
 
 /// The newest file format version that this crate can read.
 pub const FORMAT: u32 = 18;

@@ -1,11 +1,12 @@
-//! Appends groups of commits to the journal, fsyncs them, and rotates segments. A single thread, the flusher, drives
-//! the writer and supplies the time.
+//! Appends groups of commits to the journal, fsyncs them, and rotates segments. The caller drives the writer and supplies
+//! the time.
 
 mod fast_sync;
 mod gather;
 mod replicated;
 mod rotate;
 mod sharing;
+mod sync;
 
 use std::io::IoSlice;
 use std::ops::RangeInclusive;
@@ -18,11 +19,12 @@ use self::gather::gather;
 use self::rotate::{headroom, segment_capacity};
 pub use self::sharing::SHARED_BYTES_MAX;
 use self::sharing::Unshared;
+pub use self::sync::{FinishedSync, PendingSync};
 use crate::batch::Batch;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::features::Features;
-use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
+use crate::journal_space::{JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
 use crate::run::{Appended, RecordAddress, Run};
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
@@ -74,7 +76,8 @@ pub struct Writer {
     snapshots: Snapshots,
     options: Options,
     segment: Header,
-    file: Box<dyn DiskFile>,
+    /// Shared with a [`PendingSync`].
+    file: Arc<dyn DiskFile>,
     space: Arc<JournalSpace>,
     /// The file offset of the next record.
     end: u64,
@@ -140,7 +143,7 @@ impl Writer {
             snapshots,
             options,
             segment,
-            file,
+            file: file.into(),
             space,
             end,
             synced: end,
@@ -278,6 +281,12 @@ impl Writer {
         self.unwritten.is_some()
     }
 
+    /// Returns whether appending `runs` takes nothing but writes to space that is known to be available.
+    pub fn is_plain_append(&self, runs: &[Run]) -> bool {
+        let features: Features = runs.iter().map(|run| run.commits.features()).collect();
+        self.segment.features.contains(features) && !self.has_unwritten()
+    }
+
     /// Writes `runs` as one record, after any pending hard state, and moves their commits to `appended`.
     fn append_group(&mut self, runs: &mut Vec<Run>, appended: &mut Vec<Appended>) -> Result<(), Error> {
         assert!(runs[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
@@ -335,86 +344,6 @@ impl Writer {
         self.file.sync().map_err(|error| self.fail(Error::io("sync", &raised.name())(error)))?;
         self.segment = raised;
         Ok(())
-    }
-
-    /// Fsyncs if the policy requires it, and returns whether it did. `now_ms` is monotonic time. A failed fsync is
-    /// fatal.
-    pub fn sync_if_due(&mut self, now_ms: u64) -> Result<bool, Error> {
-        self.check()?;
-        let is_due = match self.options.policy {
-            Policy::Always => true,
-            Policy::Interval(ms) => now_ms.saturating_sub(self.synced_at_ms) >= ms,
-            Policy::Off => false,
-        };
-
-        // Fsync well before reservations would be rejected for running too far ahead.
-        let is_behind = self.last.0 - self.durable.0 >= AHEAD_MAX / 2;
-        if self.end == self.synced || !(is_due || is_behind) {
-            return Ok(false);
-        }
-
-        self.sync()?;
-        self.synced_at_ms = now_ms;
-        Ok(true)
-    }
-
-    /// Returns the monotonic time at which the next interval fsync is due, or `None` if none is pending.
-    pub fn sync_due_ms(&self) -> Option<u64> {
-        match self.options.policy {
-            Policy::Interval(ms) if self.end > self.synced => Some(self.synced_at_ms.saturating_add(ms)),
-            _ => None,
-        }
-    }
-
-    /// Fsyncs everything that was appended. A failure is fatal. This does not restore commits in a deleted segment; see
-    /// [`lost`](Writer::lost).
-    pub fn sync(&mut self) -> Result<(), Error> {
-        self.check()?;
-        if self.end > self.synced {
-            if let Err(error) = self.file.sync() {
-                let error = Error::io("sync", &self.segment.name())(error);
-                return Err(if failpoint!(SyncRetried) { error } else { self.fail(error) });
-            }
-
-            self.synced = self.end;
-            if let Some(unshared) = &mut self.unshared {
-                unshared.restart_at(self.end);
-            }
-            self.durable = self.last;
-            self.space.synced(self.durable);
-        }
-        Ok(())
-    }
-
-    /// Writes a mark record with the durable offset and the time, fsyncing before and after. Call this when the store
-    /// is idle: without a later record, corruption of the last group would look like a torn write.
-    ///
-    /// Returns false if no mark was needed or there was no space. Every error is fatal.
-    pub fn mark(&mut self, now_ms: u64) -> Result<bool, Error> {
-        self.sync()?;
-        if self.end == self.marked && now_ms == self.now_ms || self.has_unwritten() {
-            return Ok(false);
-        }
-        self.now_ms = now_ms;
-        self.write_mark()
-    }
-
-    fn write_mark(&mut self) -> Result<bool, Error> {
-        if !self.space.take(HEAD_BYTES as u64, 0) {
-            return Ok(false);
-        }
-
-        match self.write(RecordHeader::bare(Kind::Mark, self.synced, self.last, self.now_ms), &[]) {
-            Err(Error::Unwritten { .. }) => {
-                self.space.release(HEAD_BYTES as u64);
-                return Ok(false);
-            }
-            written => written?,
-        };
-
-        self.sync()?;
-        self.marked = self.end;
-        Ok(true)
     }
 
     /// Checks that the current segment has not been deleted, and continues in a new one if it has. The check is too

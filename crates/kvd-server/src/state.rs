@@ -13,8 +13,8 @@ use kvd_rest::problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
 use kvd_store::{
-    Allowance, Auth, AuthCache, BUFFERS, Backend, CLIENTS, ClientAddresses, Member, Store, StoreError, expects_cluster,
-    locked,
+    Allowance, Auth, AuthCache, BUFFERS, Backend, CLIENTS, ClientAddresses, Connections, Member, Store, StoreError,
+    expects_cluster, locked,
 };
 use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
@@ -63,7 +63,7 @@ pub(crate) struct ServerState {
     /// The size of the largest request, which follows the memory settings.
     request_bytes_max: AtomicUsize,
     /// The number of open connections per worker.
-    pub(crate) connections: Box<[Connections]>,
+    pub(crate) connections: Box<[Arc<Connections>]>,
     /// The connections that hold the most memory.
     pub(crate) holders: Holders,
     pub(crate) inquiries: Inquiries,
@@ -95,11 +95,6 @@ pub(crate) struct WorkerState {
     /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
 }
-
-/// A number of connections, on its own cache line.
-#[derive(Default)]
-#[repr(align(64))]
-pub(crate) struct Connections(AtomicUsize);
 
 /// The server's state as reported to readiness probes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -144,7 +139,7 @@ impl ServerState {
             tls: ArcSwapOption::from_pointee(tls),
             channels: Arc::new(Channels::new(config, &BUFFERS)),
             request_bytes_max: config.limits.inbound_bytes_max.into(),
-            connections: (0..config.workers).map(|_| Connections::default()).collect(),
+            connections: (0..config.workers).map(|_| Arc::default()).collect(),
             holders: Holders::new(config.workers),
             inquiries: Inquiries::default(),
             waiting_pops: Connections::default(),
@@ -273,15 +268,7 @@ impl ServerState {
 
     /// Returns the number of open connections across all workers.
     pub(crate) fn connections_open(&self) -> usize {
-        self.connections.iter().map(Connections::open).sum()
-    }
-
-    /// Returns the index of a random worker among those with the fewest open connections. With a fixed order, clients that each
-    /// open the same kinds of connection would put all busy ones on the same workers.
-    pub(crate) fn least_loaded(&self) -> usize {
-        let loads = self.connections.iter().map(Connections::open).enumerate();
-        let ranks = loads.map(|(worker, open)| (open, fastrand::u32(..), worker));
-        ranks.min().map_or(0, |(_, _, worker)| worker)
+        self.connections.iter().map(|connections| connections.open()).sum()
     }
 }
 
@@ -322,26 +309,13 @@ impl WorkerState {
     #[cold]
     fn create_store(&self) -> Option<&Store> {
         let backend = self.server.backend.get()?;
-        Some(self.store.get_or_init(|| Store::new(self.index, backend, &self.auth)))
+        let connections = &self.server.connections[self.index];
+        Some(self.store.get_or_init(|| Store::new(self.index, connections, backend, &self.auth)))
     }
 
     /// Returns a unique ID for an error response, which also identifies the error in the server's log.
     pub(crate) fn next_problem_id(&self) -> String {
         self.problems.update(|number| number + 1);
         problem::request_id(self.store().map(Store::epoch), self.index, self.problems.get())
-    }
-}
-
-impl Connections {
-    pub(crate) fn opened(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
-    }
-
-    pub(crate) fn closed(&self) {
-        self.0.fetch_sub(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
-    }
-
-    pub(crate) fn open(&self) -> usize {
-        self.0.load(Ordering::Relaxed) // Relaxed: the count publishes no other data.
     }
 }

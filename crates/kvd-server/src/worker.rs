@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use futures_util::FutureExt as _;
 use kvd_alloc::Reuse;
-use kvd_store::{Pressure, check_token_file};
+use kvd_store::{Connections, Pressure, check_token_file};
 use kvd_types::Limits;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -53,8 +53,7 @@ impl Workers {
 
     /// Assigns a connection to one of the workers that have the fewest.
     pub(crate) fn assign(&self, incoming: NewConnection) -> anyhow::Result<()> {
-        let index = self.server.least_loaded();
-        self.server.connections[index].opened();
+        let index = Connections::assign(&self.server.connections);
         self.workers[index].sockets.send(incoming).map_err(|_| anyhow!("worker {index} has stopped"))
     }
 

@@ -27,6 +27,8 @@ pub struct Context<'a> {
     pub writer: Option<&'a str>,
     /// The position of the client's earlier writes that are not acknowledged yet. The request's reads see them.
     pub unacknowledged: Position,
+    /// Whether the request publishes messages, which are ordered by its position even if it only reads.
+    pub publishes: bool,
     /// The size of the request's body, which stays in memory until the request ends.
     pub request_bytes: usize,
     /// Whether the response contains the revisions of a write. Across partitions, that costs one more round trip.
@@ -54,6 +56,7 @@ impl<'a> Context<'a> {
             transaction: None,
             writer: None,
             unacknowledged: Position::NONE,
+            publishes: false,
             request_bytes: 0,
             needs_revisions: true,
             needs_values: &|_| true,

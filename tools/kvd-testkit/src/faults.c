@@ -9,11 +9,13 @@
 #include <linux/seccomp.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <pthread.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
@@ -22,6 +24,7 @@
 #include <unistd.h>
 
 #define SLOW_SYNC_US 60000
+#define STALL_CHECK_US 1000
 
 /* Returns whether fd is a journal segment, including one that is still being created. */
 static int is_journal(int fd)
@@ -152,6 +155,78 @@ __attribute__((constructor)) static void begin(void)
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
     install_filter(filter, sizeof filter / sizeof *filter);
+}
+
+/* A system call that the kernel has suspended, and the file that keeps it suspended while it exists. */
+struct stall {
+    int listener;
+    __u64 id;
+    char file[4096];
+};
+
+static void resume(int listener, __u64 id)
+{
+    struct seccomp_notif_resp response = {.id = id, .flags = SECCOMP_USER_NOTIF_FLAG_CONTINUE};
+    ioctl(listener, SECCOMP_IOCTL_NOTIF_SEND, &response);
+}
+
+/* Adds a byte to the file, which tells the test that a call is stalled. Resumes the call when the file is gone. */
+static void *hold_call(void *argument)
+{
+    struct stall *stall = argument;
+    if (truncate(stall->file, 1) == 0)
+        while (access(stall->file, F_OK) == 0)
+            usleep(STALL_CHECK_US);
+    resume(stall->listener, stall->id);
+    free(stall);
+    return NULL;
+}
+
+static void *supervise(void *listener)
+{
+    for (;;) {
+        struct seccomp_notif call = {0};
+        if (ioctl((int)(long)listener, SECCOMP_IOCTL_NOTIF_RECV, &call) != 0)
+            continue;
+
+        struct stall *stall = malloc(sizeof *stall);
+        stall->listener = (int)(long)listener;
+        stall->id = call.id;
+        const char *kind = call.data.nr == SYS_pwritev ? "writes" : "syncs";
+        snprintf(stall->file, sizeof stall->file, "%s/stalled-%s", getenv("FAULTS_STALLS_IN"), kind);
+
+        pthread_t thread;
+        if (access(stall->file, F_OK) == 0 && pthread_create(&thread, NULL, hold_call, stall) == 0) {
+            pthread_detach(thread);
+        } else {
+            resume(stall->listener, stall->id);
+            free(stall);
+        }
+    }
+    return NULL;
+}
+
+/* Stalls writes to files and fsyncs while the directory FAULTS_STALLS_IN has the file stalled-writes or stalled-syncs. */
+__attribute__((constructor)) static void allow_stalls(void)
+{
+    if (getenv("FAULTS_STALLS_IN") == NULL)
+        return;
+    struct sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwritev, 1, 0),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fdatasync, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    const struct sock_fprog program = {.len = sizeof filter / sizeof *filter, .filter = filter};
+    prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    const long listener = syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_NEW_LISTENER, &program);
+
+    pthread_t thread;
+    if (listener < 0 || pthread_create(&thread, NULL, supervise, (void *)listener) != 0) {
+        perror("system calls can't be stalled");
+        _exit(99);
+    }
 }
 
 /* Makes the system calls that FAULTS_REFUSED_CALLS names fail. A call without an error kills the process. */

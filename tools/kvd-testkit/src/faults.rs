@@ -23,6 +23,30 @@ pub struct Faults {
     dir: TempDir,
 }
 
+/// The system calls that a stalled disk blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskCalls {
+    Writes,
+    Syncs,
+}
+
+/// A stall of a server's disk, which ends when this value is dropped.
+#[derive(Debug)]
+pub struct Stall(PathBuf);
+
+impl Stall {
+    /// Returns whether a system call is blocked.
+    pub fn has_blocked_call(&self) -> bool {
+        fs::metadata(&self.0).expect("the file exists during the stall").len() > 0
+    }
+}
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        fs::remove_file(&self.0).expect("the file exists during the stall");
+    }
+}
+
 impl Faults {
     /// Compiles the library with `cc`.
     pub fn build() -> Faults {
@@ -31,7 +55,7 @@ impl Faults {
         let source = faults.dir.path().join("faults.c");
         fs::write(&source, include_str!("faults.c")).expect("a file can be written");
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(faults.library()).arg(source);
+        compiler.args(["-shared", "-fPIC", "-pthread", "-Wall", "-Werror", "-o"]).arg(faults.library()).arg(source);
         let built = compiler.output().expect("there is a C compiler, `cc`");
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
         faults
@@ -74,6 +98,19 @@ impl Faults {
     /// preallocated.
     pub fn of_full_writes_from(&self, offset: u32, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_FULL_FROM", offset.to_string())
+    }
+
+    /// Configures a server whose disk can be stalled with `stall`.
+    pub fn of_stalls(&self, args: &[&str]) -> Launch {
+        self.preload(args, "FAULTS_STALLS_IN", self.dir.path().display().to_string())
+    }
+
+    /// Blocks all later calls of this kind, on any of the server's threads.
+    pub fn stall(&self, calls: DiskCalls) -> Stall {
+        let name = if calls == DiskCalls::Writes { "stalled-writes" } else { "stalled-syncs" };
+        let file = self.dir.path().join(name);
+        fs::write(&file, "").expect("a file can be written");
+        Stall(file)
     }
 
     /// Configures a server whose startup blocks until the file returned by `hold` is closed.

@@ -31,7 +31,7 @@ pub mod sweep;
 mod terminal;
 
 pub use events::{Block, EventStream};
-pub use faults::{Faults, set_clock_in};
+pub use faults::{DiskCalls, Faults, Stall, set_clock_in};
 pub use machines::{Machine, Network};
 pub use mount::{Mount, not_tested, without_override};
 pub use nodes::{Nodes, unique_peer_address};

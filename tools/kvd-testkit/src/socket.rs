@@ -44,6 +44,15 @@ impl Socket {
         self.stream.shutdown(Shutdown::Write).expect("the connection is open");
     }
 
+    /// Returns whether the server has sent nothing that is still unread. Does not wait.
+    pub fn is_silent(&self) -> bool {
+        self.stream.set_nonblocking(true).expect("a socket option can be set");
+        let peeked = self.stream.peek(&mut [0]);
+        self.stream.set_nonblocking(false).expect("a socket option can be set");
+
+        self.received.is_empty() && peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
     /// Returns whether the server closes the connection without sending more data. Panics after a minute of silence.
     pub fn is_closed(&mut self) -> bool {
         self.received.is_empty() && self.receive() == 0

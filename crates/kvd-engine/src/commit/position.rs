@@ -1,4 +1,4 @@
-//! The point in the commit order that must be visible before a response is sent.
+//! The point in the commit order that must be reached before a response is sent.
 //!
 //! A revision alone is not enough. Discarded revisions are reused, so a response that waits for a discarded commit
 //! could be released by its replacement. A position therefore also holds a leadership epoch, which advances whenever
@@ -7,7 +7,7 @@
 use kvd_types::Revision;
 
 /// The commit that a response must wait for, using [`Engine::wait`](crate::Engine::wait) or
-/// [`Engine::reached`](crate::Engine::reached). Until this revision is visible, the data in the response can be lost.
+/// [`Engine::reached`](crate::Engine::reached). Until it is reached, the data in the response can be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     leadership_epoch: u64,
@@ -27,7 +27,7 @@ impl Position {
         self.leadership_epoch
     }
 
-    /// Returns the revision that must become visible, or 0 if there is nothing to wait for.
+    /// Returns the revision that must be reached, or 0 if there is nothing to wait for.
     #[inline]
     pub fn revision(self) -> Revision {
         self.revision

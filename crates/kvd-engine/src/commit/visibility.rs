@@ -1,4 +1,4 @@
-//! Asynchronous waiting for a commit to become visible.
+//! Asynchronous waiting for a commit to become visible and to reach the journal.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use kvd_types::Error;
 use crate::commit::position::Position;
 use crate::store::Engine;
 
-/// A future that resolves when a [`Position`] is visible. It fails with [`Error::OutcomeUnknown`] if the commit was
+/// A future that resolves when a [`Position`] is reached. It fails with [`Error::OutcomeUnknown`] if the commit was
 /// discarded, or if the journal is stalled or has failed.
 pub struct VisibilityFuture {
     engine: Engine,

@@ -1,8 +1,11 @@
-//! Wake-ups for responses that wait for a commit to become visible, and for the flusher, which waits for commits.
+//! Wake-ups for responses that wait for their commits, for the appender, which waits for such responses, and for the flusher,
+//! which waits for commits.
 //!
 //! No wake-up is lost:
 //!
-//! - A response checks VISIBLE and registers under one lock. The flusher stores VISIBLE and then takes that lock.
+//! - A response checks VISIBLE and APPENDED and registers under one lock. The thread that stores either then takes that lock.
+//! - A response asks for an append under that lock too, after its commit was queued. The appender clears the request before it
+//!   takes the queue.
 //! - The flusher publishes the revision that should wake it, and then checks the queue under the sequencer lock. A
 //!   commit is queued under the sequencer lock and then checks that revision.
 
@@ -16,15 +19,22 @@ use kvd_types::{Error, Revision};
 use crate::commit::position::Position;
 use crate::commit::sequencer::Sequencer;
 use crate::request_thread;
-use crate::sync::{AtomicU64, Condvar, Mutex, Ordering, lock};
+use crate::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Padded, lock};
 
 /// The value of `wakes_at` while the flusher is awake.
 const AWAKE: u64 = u64::MAX;
 
+/// The value of `appended` in a store whose responses only wait until their commits are visible.
+const NOT_TRACKED: u64 = u64::MAX;
+
 pub(crate) struct Waiting {
+    /// The newest revision that survives a crash of the process (APPENDED). It is written with the journal's writer locked.
+    appended: Padded<AtomicU64>,
     responses: Mutex<ResponseWaiters>,
-    /// The condition variable on which threads block until a commit is visible. It is used with the `responses` mutex.
+    /// The condition variable on which threads block until a position is reached. It is used with the `responses` mutex.
     reached: Condvar,
+    /// The condition variable on which the appender blocks. It is used with the `responses` mutex.
+    appender: Condvar,
     /// The revision whose commit wakes the flusher. The flusher writes this value before checking the queue, and
     /// commits read it after queueing.
     wakes_at: AtomicU64,
@@ -48,37 +58,29 @@ struct ResponseWaiters {
     next: u64,
     /// The number of blocked threads. If it is 0, the system call to notify them is skipped.
     threads: usize,
-    /// Whether visibility has stalled, in which case waiters get an error.
+    /// Whether the journal has stalled, in which case waiters get an error.
     halt: Halt,
+    is_append_wanted: bool,
 }
 
-/// Whether commits have stopped becoming visible, either temporarily or permanently.
+/// Whether responses have stopped being released, either temporarily or permanently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Halt {
     #[default]
     None,
-    /// Commits stay invisible until disk space is available.
+    /// Commits stay unwritten until disk space is available.
     Temporary,
-    /// No further commit will become visible.
+    /// No further commit will be written.
     Permanent,
-}
-
-impl ResponseWaiters {
-    /// Returns the result for a response at `position`, or `None` if it must keep waiting.
-    fn outcome(&self, sequencer: &Sequencer, position: Position) -> Option<Result<(), Error>> {
-        match sequencer.is_visible(position) {
-            Some(true) => Some(Ok(())),
-            Some(false) if self.halt == Halt::None => None,
-            _ => Some(Err(Error::OutcomeUnknown)),
-        }
-    }
 }
 
 impl Default for Waiting {
     fn default() -> Waiting {
         Waiting {
+            appended: Padded(AtomicU64::new(NOT_TRACKED)),
             responses: Mutex::default(),
             reached: Condvar::default(),
+            appender: Condvar::default(),
             wakes_at: AtomicU64::new(AWAKE),
             flusher: Mutex::default(),
             flusher_condvar: Condvar::default(),
@@ -87,17 +89,49 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Blocks until `position` is visible. Returns [`Error::OutcomeUnknown`] if the commit was discarded or visibility
+    fn appended(&self) -> u64 {
+        self.appended.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `note_appended`
+    }
+
+    /// Records that the journal has the commits up to `revision`. From the first call on, responses wait for such a call.
+    pub(crate) fn note_appended(&self, revision: Revision) {
+        self.appended.store(revision.0, Ordering::Release); // Release: pairs with the load in `appended`
+    }
+
+    /// Returns whether a response at `position` may be sent, or `None` if commits were discarded since the position was taken.
+    #[inline]
+    pub(crate) fn is_reached(&self, sequencer: &Sequencer, position: Position) -> Option<bool> {
+        let revision = position.revision().0;
+        // The response to a read must not load a cache line that every append writes.
+        if revision > 0 && revision > self.appended() {
+            return Some(false);
+        }
+        sequencer.is_visible(position)
+    }
+
+    /// Returns the result for a response at `position`, or `None` if it must keep waiting.
+    fn outcome(&self, sequencer: &Sequencer, position: Position, halt: Halt) -> Option<Result<(), Error>> {
+        match self.is_reached(sequencer, position) {
+            Some(true) => Some(Ok(())),
+            Some(false) if halt == Halt::None => None,
+            _ => Some(Err(Error::OutcomeUnknown)),
+        }
+    }
+
+    /// Blocks until `position` is reached. Returns [`Error::OutcomeUnknown`] if the commit was discarded or the journal
     /// has stalled.
     pub(crate) fn wait(&self, sequencer: &Sequencer, position: Position) -> Result<(), Error> {
         request_thread::assert_may_block();
-        if sequencer.is_visible(position) == Some(true) {
+        if self.is_reached(sequencer, position) == Some(true) {
             return Ok(());
+        }
+        if position.revision().0 > self.appended() {
+            self.wake_appender();
         }
 
         let mut responses = lock(&self.responses);
         loop {
-            if let Some(outcome) = responses.outcome(sequencer, position) {
+            if let Some(outcome) = self.outcome(sequencer, position, responses.halt) {
                 return outcome;
             }
             responses.threads += 1;
@@ -106,14 +140,14 @@ impl Waiting {
         }
     }
 
-    /// Wakes the waiters whose revision is now visible, or all waiters if visibility has stalled.
+    /// Wakes the waiters whose position is now reached, or all waiters if the journal has stalled.
     pub(crate) fn wake(&self, sequencer: &Sequencer, halt: Halt) {
         let mut responses = lock(&self.responses);
         if responses.halt != Halt::Permanent {
             responses.halt = halt;
         }
 
-        let next = sequencer.visible().0.checked_add(1);
+        let next = sequencer.visible().0.min(self.appended()).checked_add(1);
         let still_waiting = match next {
             Some(next) if responses.halt == Halt::None => responses.waiting.split_off(&(Revision(next), 0)),
             _ => BTreeMap::new(),
@@ -143,6 +177,34 @@ impl Waiting {
         for waker in waiting.into_values() {
             waker.wake();
         }
+    }
+
+    /// Wakes the appender, or makes its next sleep return immediately.
+    pub(crate) fn wake_appender(&self) {
+        self.request_append(lock(&self.responses));
+    }
+
+    fn request_append(&self, mut responses: MutexGuard<'_, ResponseWaiters>) {
+        let was_wanted = std::mem::replace(&mut responses.is_append_wanted, true);
+        drop(responses);
+
+        if !was_wanted {
+            self.appender.notify_one();
+        }
+    }
+
+    /// Blocks the appender until it is woken or `timeout` passes. Returns false on a timeout.
+    pub(crate) fn wait_for_append_request(&self, timeout: Duration) -> bool {
+        let mut responses = lock(&self.responses);
+        while !responses.is_append_wanted {
+            let (guard, waited) =
+                self.appender.wait_timeout(responses, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
+            responses = guard;
+            if waited.timed_out() {
+                break;
+            }
+        }
+        std::mem::take(&mut responses.is_append_wanted)
     }
 
     /// Wakes the flusher if enough commits are queued. This costs a single load while the flusher is awake.
@@ -207,7 +269,7 @@ impl Waiting {
         is_woken
     }
 
-    /// Polls whether `position` is visible. If it is not, registers the task's waker under `ticket`.
+    /// Polls whether `position` is reached. If it is not, registers the task's waker under `ticket`.
     pub(crate) fn poll(
         &self,
         sequencer: &Sequencer,
@@ -215,14 +277,14 @@ impl Waiting {
         ticket: &mut Option<u64>,
         context: &Context<'_>,
     ) -> Poll<Result<(), Error>> {
-        if sequencer.is_visible(position) == Some(true) {
+        if self.is_reached(sequencer, position) == Some(true) {
             return Poll::Ready(Ok(()));
         }
 
         let mut responses = lock(&self.responses);
         // The injected bug skips this second check under the lock.
         if !failpoint!(CheckedThenRegistered)
-            && let Some(outcome) = responses.outcome(sequencer, position)
+            && let Some(outcome) = self.outcome(sequencer, position, responses.halt)
         {
             return Poll::Ready(outcome);
         }
@@ -230,6 +292,9 @@ impl Waiting {
         let number = *ticket.get_or_insert(responses.next);
         responses.next = responses.next.max(number + 1);
         responses.waiting.insert((position.revision(), number), context.waker().clone());
+        if position.revision().0 > self.appended() {
+            self.request_append(responses);
+        }
         Poll::Pending
     }
 

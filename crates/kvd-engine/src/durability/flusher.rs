@@ -2,12 +2,12 @@
 //!
 //! Each flush performs these steps:
 //!
-//! 1. Seal the queue, taking every commit up to the latest (SEALED = LAST).
-//! 2. Append the commits, and fsync if the policy requires it.
+//! 1. Seal the queue, taking every commit up to the latest (SEALED = LAST), and append the commits.
+//! 2. Fsync if the policy requires it. The writer is not locked meanwhile, so other threads can append (see `appends`).
 //! 3. If readers wait for durability, advance the visible revision to the durable one. Never use LAST, which may have
-//!    moved on.
-//! 4. Publish the commits to watches. This follows step 3 so that no event is ahead of what readers see.
-//! 5. Wake waiters and preallocate space. If that fails, writes are rejected and the next flush retries.
+//!    moved on. Then wake the waiting responses, and publish the commits to watches, so that no event is ahead of what
+//!    readers see. If readers do not wait for durability, this step follows step 1 too.
+//! 4. Preallocate space. If that fails, writes are rejected and the next flush retries.
 //!
 //! A writer that finds no journal space runs a flush itself before taking any lock, or waits for the running flush
 //! (see `space`).
@@ -26,11 +26,8 @@ use kvd_journal::{Error as JournalError, Policy, Writer};
 use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
-use crate::commit::queue::Batch;
-use crate::commit::sequencer::EarlierGroups;
 use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
-use crate::durability::disk_usage;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
 use crate::request_thread;
@@ -39,10 +36,21 @@ use crate::sync::{MutexGuard, Ordering, lock};
 
 /// Exclusive access to the journal writer. A panic while it is held fails the journal, because waiters would otherwise
 /// block forever on commits that are never written.
-struct WriterGuard<'a> {
-    journal: &'a Journal,
-    store: &'a EngineState,
-    writer_state: MutexGuard<'a, Option<WriterState>>,
+pub(super) struct WriterGuard<'a> {
+    pub(super) journal: &'a Journal,
+    pub(super) store: &'a EngineState,
+    pub(super) writer_state: MutexGuard<'a, Option<WriterState>>,
+}
+
+impl WriterGuard<'_> {
+    /// Runs `work` with the writer. An error fails the journal.
+    pub(super) fn run<T>(
+        mut self,
+        work: impl FnOnce(&mut WriterState) -> Result<T, JournalError>,
+    ) -> Result<T, JournalError> {
+        let Some(writer_state) = &mut *self.writer_state else { return Err(JournalError::Closed) };
+        self.journal.note_failure(self.store, work(writer_state))
+    }
 }
 
 impl Drop for WriterGuard<'_> {
@@ -51,6 +59,61 @@ impl Drop for WriterGuard<'_> {
             *self.writer_state = None;
             self.journal
                 .fail(self.store, "the journal writer panicked because of a bug in kvd; see the log".to_owned());
+        }
+    }
+}
+
+/// The exclusive right to fsync the journal and to start segments. It locks the writer only for single steps.
+struct FlushGuard<'a> {
+    journal: &'a Journal,
+    store: &'a EngineState,
+    _flush_lock: MutexGuard<'a, ()>,
+}
+
+impl FlushGuard<'_> {
+    fn write<T>(&self, work: impl FnOnce(&mut WriterState) -> Result<T, JournalError>) -> Result<T, JournalError> {
+        self.journal.lock_writer(self.store).run(work)
+    }
+
+    fn flush(&self, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
+        let FlushGuard { journal, store, .. } = *self;
+        let (commits, is_sync_due) = self.write(|writer_state| {
+            writer_state.seal(store);
+            let commits = journal.append_sealed(store, writer_state, now_ms)?;
+            failpoint!(WatchedBeforeSync, store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished)));
+
+            // Starting a segment fsyncs the old one with the writer locked, so leave little for that fsync to do.
+            let writer = &mut writer_state.writer;
+            let precedes_rotation = !journal.space.is_full() && writer.is_low_on_space();
+            Ok((commits, must_sync || writer.take_due_sync(now_ms) || precedes_rotation))
+        })?;
+
+        if is_sync_due {
+            self.sync()?;
+        } else if let Some(write_back) = self.write(|writer_state| Ok(writer_state.writer.take_writeback()))? {
+            write_back();
+        }
+
+        self.write(|writer_state| {
+            journal.publish(store, writer_state);
+            journal.preallocate(store, writer_state)?;
+            Ok(Flushed { commits, due_ms: writer_state.writer.sync_due_ms() })
+        })
+    }
+
+    /// Fsyncs the commits that have been appended.
+    fn sync(&self) -> Result<(), JournalError> {
+        let Some(pending) = self.write(|writer_state| writer_state.writer.begin_sync())? else { return Ok(()) };
+        let finished = pending.run();
+        self.write(|writer_state| writer_state.writer.finish_sync(finished))
+    }
+}
+
+impl Drop for FlushGuard<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            // The outcome of an fsync may be unknown. Dropping the writer's guard fails the journal.
+            drop(self.journal.lock_writer(self.store));
         }
     }
 }
@@ -89,55 +152,28 @@ impl Journal {
             log.wait_for_space();
             return Ok(Flushed::default());
         }
-        self.write(store, |writer_state| self.flush_locked(store, writer_state, now_ms, must_sync))
+        self.lock_flush(store).flush(now_ms, must_sync)
     }
 
-    /// Runs `work` with exclusive access to the writer. An error fails the journal.
+    fn lock_flush<'a>(&'a self, store: &'a EngineState) -> FlushGuard<'a> {
+        FlushGuard { journal: self, store, _flush_lock: lock(&self.flush_lock) }
+    }
+
+    pub(super) fn lock_writer<'a>(&'a self, store: &'a EngineState) -> WriterGuard<'a> {
+        WriterGuard { journal: self, store, writer_state: lock(&self.writer_state) }
+    }
+
+    /// Runs `work` with exclusive access to the writer, between two flushes. An error fails the journal.
     fn write<T>(
         &self,
         store: &EngineState,
         work: impl FnOnce(&mut WriterState) -> Result<T, JournalError>,
     ) -> Result<T, JournalError> {
-        let mut guard = WriterGuard { journal: self, store, writer_state: lock(&self.writer_state) };
-        let Some(writer_state) = &mut *guard.writer_state else { return Err(JournalError::Closed) };
-        self.note_failure(store, work(writer_state))
+        self.lock_flush(store).write(work)
     }
 
-    fn flush_locked(
-        &self,
-        store: &EngineState,
-        writer_state: &mut WriterState,
-        now_ms: u64,
-        must_sync: bool,
-    ) -> Result<Flushed, JournalError> {
-        let lanes = Some(&mut writer_state.spare_lanes);
-        let (_, batches) = store.sequencer.seal(EarlierGroups::Merge, &mut writer_state.spare, lanes);
-        let batch_bytes: u64 = batches.iter().map(Batch::memory_bytes).sum();
-        let (runs, lane_bytes) = writer_state.spare_lanes.merge(batches.into_iter().map(into_journal).collect());
-        let commits = runs.iter().map(|run| run.commits().count()).sum::<u64>() as usize;
-
-        if commits > 0 || writer_state.writer.has_unwritten() {
-            writer_state.is_marked = false;
-            writer_state.unwritten_bytes += batch_bytes + lane_bytes;
-            let offset = writer_state.writer.offset();
-            let result = writer_state.writer.append_runs(runs, store.wall_ms(now_ms));
-            let bytes = writer_state.writer.offset() - offset;
-            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
-            disk_usage::update_after_append(store, self);
-            if !writer_state.writer.has_unwritten() {
-                store.sequencer.note_unqueued(std::mem::take(&mut writer_state.unwritten_bytes));
-            }
-            writer_state.unpublished.extend(result?);
-        }
-
-        failpoint!(WatchedBeforeSync, store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished)));
-        if must_sync {
-            writer_state.writer.sync()?;
-        } else {
-            writer_state.writer.sync_if_due(now_ms)?;
-        }
-        self.publish(store, writer_state);
-
+    /// Starts a new segment if the current one is nearly full, and records whether the disk has refused that.
+    fn preallocate(&self, store: &EngineState, writer_state: &mut WriterState) -> Result<(), JournalError> {
         let pause = match writer_state.writer.ensure_space(|| store.snapshot_bytes()) {
             Ok(has_begun) => {
                 // Starting a new segment fsyncs the old one, which may have made more commits durable.
@@ -149,39 +185,31 @@ impl Journal {
             Err(error) => Some(Pause::of(&error).ok_or(error)?),
         };
         *lock(&self.pause) = pause;
-        Ok(Flushed { commits, due_ms: writer_state.writer.sync_due_ms() })
+        Ok(())
     }
 
-    /// Makes durable commits visible to readers, wakes their waiters, and publishes them to watches.
-    fn publish(&self, store: &EngineState, writer_state: &mut WriterState) {
+    /// Releases the commits that are as safe as the policy demands: to readers, to the waiting responses, and to watches.
+    pub(super) fn publish(&self, store: &EngineState, writer_state: &mut WriterState) {
+        let writer = &writer_state.writer;
+        let halt = if writer.has_unwritten() { Halt::Temporary } else { Halt::None };
+
         // Hold commits back until the next snapshot if a journal file was removed (recovery would not find them) or the
         // system clock was changed (keys would expire at the wrong time).
-        let is_held = writer_state.writer.lost() > self.newest_snapshot() || store.sequencer.clocks.blocks_syncs();
+        let is_file_lost = writer.lost() > self.newest_snapshot();
+        let is_held = is_file_lost || store.sequencer.clocks.blocks_syncs();
         if !is_held {
-            self.make_visible(store, &writer_state.writer);
+            self.durable.store(writer.durable().0, Ordering::Relaxed); // Relaxed: the value is only a statistic
         }
 
-        // A group that did not fit on the disk completely is not visible yet.
-        let is_visible = !is_held && store.sequencer.visible() >= writer_state.writer.durable();
-        if is_visible || store.sequencer.is_visibility_immediate() {
-            store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished));
+        if store.sequencer.is_visibility_immediate() {
+            if !is_file_lost {
+                store.waiting.note_appended(writer.last());
+            }
+            store.waiting.wake(&store.sequencer, halt);
+        } else if is_held || !make_visible(store, writer, halt) {
+            return;
         }
-    }
-
-    fn make_visible(&self, store: &EngineState, writer: &Writer) {
-        let durable = writer.durable();
-        self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only; readers use the visible revision
-        if failpoint!(VisibleIsLast) {
-            store.sequencer.make_all_visible();
-        } else {
-            store.sequencer.make_visible(durable);
-        }
-
-        let halt = if writer.has_unwritten() { Halt::Temporary } else { Halt::None };
-        if halt == Halt::Temporary {
-            store.sequencer.detach_reader_time();
-        }
-        store.waiting.wake(&store.sequencer, halt);
+        store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished));
     }
 
     /// Fails the journal permanently if `result` is an error. The sequencer then rejects all commits, and all waiters
@@ -245,16 +273,26 @@ impl Journal {
 
     /// Flushes and fsyncs all commits so far, and returns the durable revision.
     pub(crate) fn sync(&self, store: &EngineState, now_ms: u64) -> Result<Revision, JournalError> {
-        self.write(store, |writer_state| {
-            self.flush_locked(store, writer_state, now_ms, true)?;
-            Ok(writer_state.writer.durable())
-        })
+        let flush_guard = self.lock_flush(store);
+        flush_guard.flush(now_ms, true)?;
+        flush_guard.write(|writer_state| Ok(writer_state.writer.durable()))
     }
 }
 
-fn into_journal(batch: Batch) -> kvd_journal::Batch {
-    let reservation = batch.reservation.expect("every commit has a reservation if there is a journal");
-    kvd_journal::Batch { revision: batch.revision, term: 0, encoded: batch.encoded, reservation }
+/// Makes the durable commits visible and wakes their waiters. Returns whether all of them are visible, which they are not if a
+/// group did not fit on the disk completely.
+fn make_visible(store: &EngineState, writer: &Writer, halt: Halt) -> bool {
+    if failpoint!(VisibleIsLast) {
+        store.sequencer.make_all_visible();
+    } else {
+        store.sequencer.make_visible(writer.durable());
+    }
+
+    if halt == Halt::Temporary {
+        store.sequencer.detach_reader_time();
+    }
+    store.waiting.wake(&store.sequencer, halt);
+    store.sequencer.visible() >= writer.durable()
 }
 
 /// Flushes all commits so that the memory held for them can be freed. Returns `false` if they are still not visible,
@@ -306,11 +344,19 @@ impl Engine {
     pub fn mark(&self, now_ms: u64) -> Result<(), JournalError> {
         let store = self.parts();
         let journal = self.journal();
-        journal.write(store, |writer_state| {
-            if writer_state.is_marked || journal.policy == Policy::Off {
-                return Ok(());
-            }
-            writer_state.is_marked = writer_state.writer.mark(store.wall_ms(now_ms))?;
+        let flush_guard = journal.lock_flush(store);
+        if flush_guard.write(|writer_state| Ok(writer_state.is_marked))? || journal.policy == Policy::Off {
+            return Ok(());
+        }
+
+        flush_guard.sync()?;
+        flush_guard.write(|writer_state| {
+            writer_state.is_marked = writer_state.writer.append_mark(store.wall_ms(now_ms))?;
+            Ok(())
+        })?;
+        flush_guard.sync()?;
+
+        flush_guard.write(|writer_state| {
             journal.publish(store, writer_state);
             Ok(())
         })
@@ -338,21 +384,28 @@ impl Engine {
         self.parts().waiting.wake_flusher();
     }
 
-    /// Blocks until `position`, from [`Worker::position`](crate::Worker::position), is visible and the response may be
-    /// sent.
+    /// Blocks until `position`, from [`Worker::position`](crate::Worker::position), [is reached](Engine::is_reached). Another
+    /// thread must flush or append meanwhile.
     ///
     /// Returns [`Error::OutcomeUnknown`] if the journal failed or the commit was discarded.
     pub fn wait(&self, position: Position) -> Result<(), Error> {
         self.parts().waiting.wait(&self.parts().sequencer, position)
     }
 
-    /// Returns whether `position` is visible, so that a response that depends on it may be sent.
+    /// Returns whether readers see `position`.
     #[inline]
     pub fn is_visible(&self, position: Position) -> bool {
         self.parts().sequencer.is_visible(position) == Some(true)
     }
 
-    /// Returns a future that completes when `position` is visible.
+    /// Returns whether a response that depends on `position` may be sent. The position is then visible, and survives a crash of
+    /// the process if the store has a journal.
+    #[inline]
+    pub fn is_reached(&self, position: Position) -> bool {
+        self.parts().waiting.is_reached(&self.parts().sequencer, position) == Some(true)
+    }
+
+    /// Returns a future that completes when `position` [is reached](Engine::is_reached).
     pub fn reached(&self, position: Position) -> VisibilityFuture {
         VisibilityFuture::new(self.clone(), position)
     }
@@ -365,7 +418,8 @@ impl Engine {
         let store = self.parts();
         let journal = self.journal();
 
-        journal.flush(store, now_ms, true)?;
+        let flush_guard = journal.lock_flush(store);
+        flush_guard.flush(now_ms, true)?;
         let Some(writer_state) = lock(&journal.writer_state).take() else { return Err(JournalError::Closed) };
         journal.note_failure(store, writer_state.writer.close(store.wall_ms(now_ms)))
     }

@@ -1,8 +1,8 @@
-//! The state of a store's journal: its writer and disk statistics. `flusher` does the writing.
+//! The state of a store's journal: its writer and disk statistics. `appends` and `flusher` do the writing.
 
 use std::sync::{Arc, OnceLock};
 
-use kvd_journal::{Appended, JournalSpace, Policy, Snapshots, Writer};
+use kvd_journal::{Appended, JournalSpace, Policy, Run, Snapshots, Writer};
 use kvd_types::Revision;
 
 use crate::commit::queue::{Lanes, Queue};
@@ -12,8 +12,9 @@ use crate::durability::replicated_log::ReplicatedLog;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
 
 pub(crate) struct Journal {
-    /// The writer, locked during a flush and before the sequencer in lock order. `None` after closing and on a cluster
-    /// member.
+    /// Held during a flush, and during any other work that fsyncs the journal.
+    pub(crate) flush_lock: Mutex<()>,
+    /// The writer, locked after `flush_lock` and before the sequencer. `None` after closing and on a cluster member.
     pub(crate) writer_state: Mutex<Option<WriterState>>,
     /// The Raft log that replaces the writer on a cluster member. Set once, before the first commit.
     log: Option<OnceLock<Arc<dyn ReplicatedLog>>>,
@@ -47,7 +48,9 @@ pub(crate) struct WriterState {
     pub(crate) spare: Queue,
     /// Empty lanes that are swapped in with `spare`.
     pub(crate) spare_lanes: Lanes,
-    /// The memory of commits that the writer has accepted but not written yet, in bytes.
+    /// The commits that have left the queue, but have not been passed to the writer.
+    pub(crate) sealed: Vec<Run>,
+    /// The memory of the commits that have left the queue, but are not written yet, in bytes.
     pub(crate) unwritten_bytes: u64,
     /// Commits that will be published to watches once they are visible.
     pub(crate) unpublished: Vec<Appended>,
@@ -63,6 +66,7 @@ impl Journal {
             is_marked: false,
             spare: Queue::default(),
             spare_lanes: Lanes::default(),
+            sealed: Vec::new(),
             unwritten_bytes: 0,
             unpublished: Vec::new(),
         });
@@ -80,6 +84,7 @@ impl Journal {
     /// Initializes every field except the writer and the Raft log.
     fn without_writer(writer: &Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
         Journal {
+            flush_lock: Mutex::new(()),
             writer_state: Mutex::new(None),
             log: None,
             space: writer.space(),

@@ -1,5 +1,6 @@
 //! The journal, snapshots and recovery, for standalone stores and cluster members.
 
+mod appends;
 pub(crate) mod checksum;
 pub(crate) mod disk_budget;
 mod disk_usage;

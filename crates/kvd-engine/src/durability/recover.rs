@@ -79,6 +79,9 @@ impl Engine {
         }
         store.history.resume(jumps);
         store.sequencer.resume(writer.last(), Now::at(now_ms));
+        if visibility == Visibility::Immediate {
+            store.waiting.note_appended(writer.last());
+        }
 
         let journal = Journal::new(writer, options.policy, report.journal_bytes, report.snapshot);
         let is_full = journal.space.is_full();

@@ -4,6 +4,7 @@
 //! be assigned twice, no response may reveal a write that is later lost, and size totals must be exact. Each injected
 //! durability bug violates one of these guarantees.
 
+mod appends;
 mod collections;
 mod crash;
 mod databases;

@@ -11,6 +11,7 @@
 #![cfg(kvd_shuttle)]
 
 mod alone;
+mod appends;
 mod attempts;
 mod batch_transaction;
 mod clears;

@@ -15,7 +15,7 @@ use crate::client::{
 use crate::run::{catches, passes};
 
 /// Opens a store with a real journal, so that its commits use the workers' lanes.
-fn open(disk: &SimDisk) -> Engine {
+pub(crate) fn open(disk: &SimDisk) -> Engine {
     let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 16 << 10, policy: Policy::Interval(1_000) };
     let config = Config { segment_buckets_max: 1, ..Config::default() };
     Engine::recover(config, Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0

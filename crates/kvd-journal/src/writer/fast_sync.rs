@@ -1,5 +1,7 @@
 //! Work that shortens later fsyncs. None of it changes what the journal contains or when it is durable.
 
+use std::sync::Arc;
+
 use super::{Policy, Writer};
 use crate::error::Error;
 
@@ -19,20 +21,27 @@ impl Writer {
         let is_synced_at_once = self.options.policy == Policy::Always || self.is_replicated() && !self.is_sharing();
         match self.options.policy {
             _ if is_synced_at_once && bytes <= INITIALIZED_RECORD_BYTES_MAX => self.initialize_ahead()?,
-            Policy::Always => {}
-            Policy::Interval(_) | Policy::Off => self.write_back(),
+            _ if self.is_replicated()
+                && let Some(write_back) = self.take_writeback() =>
+            {
+                write_back()
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    /// Lets the disk work while commits continue. Otherwise it would be idle between fsyncs, and commits would pile up in memory
-    /// during each fsync.
-    fn write_back(&mut self) {
-        let from = self.written_back.max(self.synced);
-        if self.end - from >= WRITEBACK_BYTES {
-            self.file.start_writeback(from..self.end);
-            self.written_back = self.end;
+    /// Returns a call that makes the disk write the unsynced records, once there are enough of them. The disk would otherwise be
+    /// idle between fsyncs, which would take longer. The call can block, and does not need the writer.
+    pub fn take_writeback(&mut self) -> Option<impl FnOnce() + use<>> {
+        let range = self.written_back.max(self.synced)..self.end;
+        if self.options.policy == Policy::Always || range.end - range.start < WRITEBACK_BYTES {
+            return None;
         }
+
+        self.written_back = range.end;
+        let file = Arc::clone(&self.file);
+        Some(move || file.start_writeback(range))
     }
 
     /// Writes zeros to the space that the next records will use.

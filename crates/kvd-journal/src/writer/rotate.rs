@@ -83,7 +83,8 @@ impl Writer {
 
         created?;
         // Append a mark so that the next startup need not recreate this segment, for which there may be no space.
-        self.write_mark().map(drop)
+        self.write_mark()?;
+        self.sync()
     }
 
     /// Creates a small segment, with the headroom for deletes if possible, while leaving some disk space for the
@@ -302,7 +303,7 @@ impl Writer {
         };
 
         self.segment = segment;
-        self.file = file;
+        self.file = file.into();
         self.end = self.segment.filled;
         self.synced = self.end;
         self.initialized = self.end;

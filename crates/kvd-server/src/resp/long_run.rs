@@ -18,7 +18,7 @@ pub(crate) struct LongRun<'s> {
     permit: Cell<Option<SemaphorePermit<'s>>>,
     lanes: Cell<Option<ContentionGuard<'s>>>,
     /// Whether messages will be published in the order of the command's commit.
-    publishes: bool,
+    pub(crate) publishes: bool,
     /// The place of those messages. It delays the messages of other clients, so the command never waits while it has a turn.
     turn: Cell<Option<Turn>>,
 }

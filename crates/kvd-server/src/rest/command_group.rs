@@ -221,7 +221,7 @@ impl<'a> CommandGroup<'a> {
     #[inline]
     pub(super) fn must_wait(&self) -> bool {
         let store = self.turn.store;
-        store.confirms_reads() || !store.is_visible(self.receipt.position) || !keys::is_brief(self.last_result_bytes())
+        store.confirms_reads() || !store.is_reached(self.receipt.position) || !keys::is_brief(self.last_result_bytes())
     }
 
     /// Waits until the responses may be sent, and encodes a large one.

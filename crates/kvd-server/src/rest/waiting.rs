@@ -20,7 +20,8 @@ use kvd_rest::problem::Problem;
 use kvd_rest::queue::ListPop;
 use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{
-    Access, AttemptSite, CommandRef, Context, Forwarded, Group, Principal, Route, Store, Ticket, Turn, Waiter,
+    Access, AttemptSite, CommandRef, Connections, Context, Forwarded, Group, Principal, Route, Store, Ticket, Turn,
+    Waiter,
 };
 use kvd_types::{Command, Kind, ReadOnly, Reply};
 use tokio::time::{Instant, timeout_at};
@@ -28,7 +29,6 @@ use tokio::time::{Instant, timeout_at};
 use super::interruption::Interruption;
 use super::keys::{self, Connection, Origin};
 use super::lists;
-use crate::state::Connections;
 
 /// The header of a forwarded attempt that has the ID of its ticket.
 const TICKET_HEADER: HeaderName = HeaderName::from_static("kvd-ticket");

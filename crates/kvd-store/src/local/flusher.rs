@@ -20,8 +20,7 @@ const IN_MEMORY_SLEEP: Duration = Duration::from_secs(60);
 /// Flushes commits until the thread is stopped or the journal fails.
 pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> anyhow::Result<()> {
     let idle = if durability.fsync == Fsync::Interval { durability.interval.clamp(DELAY_MAX, IDLE) } else { IDLE };
-    // If responses do not wait for fsync, let commits accumulate between flushes instead of waking the thread for
-    // each one.
+    // If responses do not wait for an fsync, other threads append their commits, so this thread need not wake for each one.
     let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { DELAY_MAX };
 
     let (engine, clock) = (&storage.engine, &storage.clock);

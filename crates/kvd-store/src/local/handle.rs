@@ -5,20 +5,23 @@ use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::slice;
 use std::sync::Arc;
+use std::time::Instant;
 
 use kvd_engine::{Engine, Position, Scope, Worker, Writer};
 use kvd_types::scratch::{self, ReplyCheck};
 use kvd_types::{Command, Deferral, Error, Key, LimitExceeded, Limits, Reply, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::barrier::Barrier;
+use super::lone_writer::LoneWriter;
 use super::optimistic::Optimistic;
 use super::storage::Storage;
 use super::transactions::{Committing, Outcome, TransactionKey};
-use super::visibility_wait::VisibilityWaiters;
 use crate::access::is_read;
 use crate::blocking::{self, LONG_WORK_BYTES};
 use crate::budget::CLIENTS;
 use crate::budget::claims::{self, Claims, encoded_bytes};
+use crate::connections::Connections;
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 
@@ -26,7 +29,9 @@ use crate::error::StoreError;
 pub struct Local {
     pub storage: Arc<Storage>,
     worker: RefCell<Worker>,
-    waiters: VisibilityWaiters,
+    barrier: Barrier,
+    /// `None` if the thread never appends to the journal.
+    lone_writer: Option<LoneWriter>,
     /// The transaction that this thread's scripts reuse. It is created when the first script runs.
     optimistic: Cell<Option<Box<Optimistic>>>,
 }
@@ -37,16 +42,30 @@ struct Call {
     transaction: Option<TransactionKey>,
     writer: Writer,
     unacknowledged: Position,
+    publishes: bool,
     receipt: Receipt,
     /// The claims in which a write must reserve memory for its response before it runs, if any.
     claims: Option<Arc<Claims>>,
 }
 
 impl Local {
-    pub fn new(storage: &Arc<Storage>) -> Local {
-        let worker = RefCell::new(storage.engine.worker());
-        let storage = Arc::clone(storage);
-        Local { storage, worker, waiters: VisibilityWaiters::default(), optimistic: Cell::default() }
+    /// Creates the handle for a thread. A worker of a standalone server passes its `connections`.
+    pub fn new(storage: &Arc<Storage>, connections: Option<&Arc<Connections>>) -> Local {
+        Local {
+            storage: Arc::clone(storage),
+            worker: RefCell::new(storage.engine.worker()),
+            barrier: Barrier::default(),
+            lone_writer: connections.filter(|_| storage.engine.is_ahead_of_journal()).map(LoneWriter::new),
+            optimistic: Cell::default(),
+        }
+    }
+
+    /// Records that the current connection reads keys, so that the worker does not block it for a lone writer.
+    #[inline]
+    pub(crate) fn note_read(&self) {
+        if let Some(lone_writer) = &self.lone_writer {
+            lone_writer.note_read();
+        }
     }
 
     #[inline]
@@ -72,6 +91,7 @@ impl Local {
 
     /// Lends this thread's optimistic transaction to `work`, which must return it.
     pub fn with_optimistic<R>(&self, work: impl FnOnce(Box<Optimistic>) -> (Box<Optimistic>, R)) -> R {
+        self.note_read();
         let (transaction, result) = work(self.optimistic.take().unwrap_or_else(|| Optimistic::new(&self.storage)));
         self.optimistic.set(Some(transaction));
         result
@@ -91,6 +111,7 @@ impl Local {
             transaction: cx.transaction.map(|id| TransactionKey { id, owner: cx.principal.owner() }),
             writer: Writer::of_client(cx.writer),
             unacknowledged: cx.unacknowledged,
+            publishes: cx.publishes,
             receipt,
             claims: if reserves_first && cx.transaction.is_none() && !is_read(&command) {
                 Claims::current()
@@ -98,6 +119,10 @@ impl Local {
                 None
             },
         };
+
+        if is_read(&command) {
+            self.note_read();
+        }
 
         // An open transaction waits until it may grow. Its lease takes over the memory.
         let _reserved = match call.transaction {
@@ -200,7 +225,9 @@ impl Local {
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Executed, StoreError> {
         // A long read uses the visible data, so the client's earlier writes must become visible first.
-        self.wait_visible(call.unacknowledged).await?;
+        if !self.engine().is_visible(call.unacknowledged) {
+            self.wait_reached(call.unacknowledged).await?;
+        }
         if let (Some(hook), CommandRef::Brief(command), None) = (cx.before_long_run, command, &permit) {
             hook.prepare(command).await;
         }
@@ -233,7 +260,7 @@ impl Local {
     }
 
     /// Executes a client's pipelined commands in order, each as a separate operation. Passes each result to `each`, with the
-    /// position that must be visible before the result is sent. Stops after a command that [is postponed](Error::is_postponed).
+    /// position that must be reached before the result is sent. Stops after a command that [is postponed](Error::is_postponed).
     #[inline]
     pub fn execute_each(
         &self,
@@ -243,7 +270,12 @@ impl Local {
     ) {
         self.storage.tick_for(commands);
         self.briefly(|worker| {
-            self.engine().execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
+            self.engine().execute_batch(worker, commands, unacknowledged, |index, result, position| {
+                if is_read(&commands[index]) {
+                    self.note_read();
+                }
+                each(result, response_position(self.engine(), &commands[index], position));
+            });
         });
     }
 
@@ -271,10 +303,26 @@ impl Local {
         if revision <= newest { Ok(()) } else { Err(Error::FutureRevision { revision, newest }.into()) }
     }
 
-    /// Waits until `position` is visible to readers. Fails if it never will be.
-    pub async fn wait_visible(&self, position: Position) -> Result<(), StoreError> {
-        self.waiters.wait_visible(self.engine(), position).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)
+    /// Waits until a response that depends on `position` may be sent. Fails if it never may be.
+    pub async fn wait_reached(&self, position: Position) -> Result<(), StoreError> {
+        let Storage { engine, clock, .. } = &*self.storage;
+        if engine.is_reached(position) {
+            return Ok(());
+        }
+
+        if let Some(_may_block) = self.lone_writer.as_ref().and_then(|lone_writer| lone_writer.note_wait(Instant::now))
+        {
+            engine.try_append(clock.elapsed_ms());
+        }
+        self.barrier.wait(engine, position).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)
     }
+}
+
+/// Returns the position for which the response to `command` must wait, if the command has seen `position`. A read does not wait
+/// for the disk where a GET would not.
+#[inline]
+fn response_position(engine: &Engine, command: &Command<'_>, position: Position) -> Position {
+    if is_read(command) && engine.is_ahead_of_journal() { Position::NONE } else { position }
 }
 
 fn deferral_of(executed: &Result<Executed, StoreError>) -> Option<Deferral> {
@@ -336,7 +384,9 @@ fn execute(
         return Err(StoreError::NoLeader);
     }
 
-    let receipt = Receipt { position: worker.position(), ..call.receipt };
+    let position =
+        if call.publishes { worker.position() } else { response_position(engine, command, worker.position()) };
+    let receipt = Receipt { position, ..call.receipt };
     Ok(Executed { result, receipt, partitions: None })
 }
 

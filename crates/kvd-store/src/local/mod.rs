@@ -9,13 +9,15 @@
 //! | `export`, `import`, `delete_prefix` | Bulk operations |
 //! | `access_file`, `timeline_file` | The stored access mode and timelines of a standalone server |
 //! | `tickets` | The blocked clients of a partition's replica |
-//! | `visibility_wait` | Waiting until a commit is visible |
+//! | `barrier`, `lone_writer` | Waiting until a response may be sent, and who appends its commit |
 //! | `wait_queue` | Waiting for a bucket, for memory or for the disk |
-//! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
+//! | `threads`, `helper` | Starting and stopping `appender`, `background`, `flusher` and `snapshots` |
 //! | `clock`, `group_commit`, `priority_lock`, `snapshot_requests` | The policies and state of those threads |
 
 pub(crate) mod access_file;
+mod appender;
 pub(crate) mod background;
+mod barrier;
 pub(crate) mod clock;
 pub(crate) mod delete_prefix;
 pub(crate) mod export;
@@ -25,6 +27,7 @@ pub(crate) mod handle;
 mod helper;
 pub(crate) mod import;
 mod indexer;
+mod lone_writer;
 pub(crate) mod optimistic;
 mod priority_lock;
 pub(crate) mod recovery;
@@ -37,6 +40,5 @@ pub(crate) mod threads;
 pub(crate) mod tickets;
 pub(crate) mod timeline_file;
 pub(crate) mod transactions;
-pub(crate) mod visibility_wait;
 pub(crate) mod wait_queue;
 mod watch_loader;

@@ -9,7 +9,7 @@ use kvd_engine::{Abort, LastAttempt, OptimisticTxn, Position, Scope, SuppliedKey
 use kvd_types::{Command, Error, Reply};
 
 use super::storage::{Partition, Storage};
-use crate::access::uses_ttl;
+use crate::access::{is_read, uses_ttl};
 
 /// A reusable optimistic transaction. Its caller must authorize each command.
 pub struct Optimistic {
@@ -17,16 +17,20 @@ pub struct Optimistic {
     storage: Arc<Storage>,
     /// Whether any command of the current run depends on the TTL clock.
     uses_ttl: bool,
+    /// Whether the current run has executed a write, even one that changed nothing.
+    has_tried_write: bool,
 }
 
 impl Optimistic {
     pub fn new(storage: &Arc<Storage>) -> Box<Optimistic> {
-        Box::new(Optimistic { transaction: storage.engine.attempt(), storage: Arc::clone(storage), uses_ttl: false })
+        let transaction = storage.engine.attempt();
+        Box::new(Optimistic { transaction, storage: Arc::clone(storage), uses_ttl: false, has_tried_write: false })
     }
 
     /// Starts a run. With `supplied`, the run may use only those keys, and produces a write set instead of committing.
     pub fn begin(&mut self, scope: Scope, supplied: Option<&SuppliedKeys>) -> Result<(), Abort> {
         self.uses_ttl = false;
+        self.has_tried_write = false;
         self.storage.tick();
         match supplied {
             Some(supplied) => self.transaction.begin_supplied(scope, supplied),
@@ -44,6 +48,7 @@ impl Optimistic {
     /// Executes a command. After an outer error, the caller must discard the run.
     pub fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         self.uses_ttl |= uses_ttl(command, self.storage.default_ttl_ms.is_some());
+        self.has_tried_write |= !is_read(command);
         self.transaction.execute(&self.storage.engine, command)
     }
 
@@ -61,7 +66,11 @@ impl Optimistic {
             // A TTL counts from the time of the commit.
             self.storage.tick();
         }
-        if validates_reads { self.transaction.commit_checked() } else { self.transaction.commit() }
+        let only_reads = !self.has_tried_write && self.transaction.written().next().is_none();
+        let position = if validates_reads { self.transaction.commit_checked() } else { self.transaction.commit() }?;
+
+        // A run that only reads does not wait for the disk where a GET would not.
+        Ok(if only_reads && self.storage.engine.is_ahead_of_journal() { Position::NONE } else { position })
     }
 
     /// Returns whether the run can reach only some of the store's keys.

@@ -9,7 +9,7 @@ use tracing::{error, info};
 use super::helper::Helper;
 use super::snapshots::{self, OnSnapshot, Snapshotter};
 use super::storage::Storage;
-use super::{background, flusher, watch_loader};
+use super::{appender, background, flusher, watch_loader};
 
 /// The threads that a store runs in addition to the workers.
 pub(crate) struct Threads {
@@ -17,6 +17,8 @@ pub(crate) struct Threads {
     background: Helper,
     /// `None` on a cluster member, whose log is written by Raft.
     flusher: Option<Helper>,
+    /// Only if responses wait for the journal, but not for an fsync.
+    appender: Option<Helper>,
     /// `None` on an in-memory server.
     snapshots: Option<Helper>,
     /// Only on a standalone server with a journal.
@@ -40,6 +42,11 @@ impl Threads {
             }
             None => Some(Helper::start("flusher", storage, |storage, stop| flusher::run_in_memory(storage, stop))?),
         };
+        let appender = storage
+            .engine
+            .is_ahead_of_journal()
+            .then(|| Helper::start("appender", storage, |storage, stop| appender::run(storage, stop)))
+            .transpose()?;
         let snapshots = durability.map(|durability| {
             let snapshotter = Snapshotter::new(storage, durability, on_snapshot);
             Helper::start("snapshots", storage, move |storage, stop| snapshots::run(storage, snapshotter, stop))
@@ -53,6 +60,7 @@ impl Threads {
             storage: Arc::clone(storage),
             background,
             flusher,
+            appender,
             snapshots: snapshots.transpose()?,
             watch_loader,
         })
@@ -81,6 +89,7 @@ impl Threads {
             // Stop the snapshot thread before the flusher, so that acknowledged writes keep reaching the disk in the
             // meantime.
             self.snapshots.map_or(Ok(()), |thread| thread.stop(|| _ = snapshots.request())),
+            self.appender.map_or(Ok(()), |thread| thread.stop(|| engine.wake_appender())),
             self.flusher.map_or(Ok(()), stop_flusher),
             self.watch_loader.map_or(Ok(()), |thread| thread.stop(|| {})),
             self.background.stop(|| {}),

@@ -41,7 +41,7 @@ pub(crate) trait SharedConfirmation {
 impl Replicated {
     pub fn new(worker: usize, storage: &Arc<Storage>, member: &Arc<Member>) -> Replicated {
         Replicated {
-            local: Local::new(storage),
+            local: Local::new(storage, None),
             member: Arc::clone(member),
             reads: member.cluster().reads_for_thread(worker + 1),
             shared_confirmation: None,
@@ -91,7 +91,7 @@ impl Replicated {
 
         // A commit that was made after the request arrived proves the leadership when it commits. An earlier commit does not,
         // because the quorum may have stored it before another leader was elected.
-        let visible = self.local.wait_visible(receipt.position);
+        let visible = self.local.wait_reached(receipt.position);
         if receipt.position.revision() > receipt.preceding {
             return visible.await;
         }

@@ -68,7 +68,7 @@ impl Store {
                     let storage = Arc::clone(&local.storage);
                     let stored = blocking::run(move |_| storage.access_file.set(&storage.engine, mode)).await?;
                     match stored {
-                        Ok(()) => local.wait_visible(local.engine().newest_position()).await,
+                        Ok(()) => local.wait_reached(local.engine().newest_position()).await,
                         Err(error) => {
                             Err(StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the mode: {error}")))
                         }

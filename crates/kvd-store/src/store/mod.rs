@@ -21,6 +21,7 @@ mod transactions;
 
 use std::rc::Rc;
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use crate::access::Access;
 use crate::auth::authenticate::AuthCache;
 use crate::auth::authorize::{Denied, Principal};
 use crate::backend::Backend;
+use crate::connections::Connections;
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 use crate::local::handle::{Local, check_transaction, stored_bytes};
@@ -51,8 +53,10 @@ pub enum Store {
 
 impl Store {
     /// Creates the handle for the worker thread with this index.
-    pub fn new(worker: usize, backend: &Backend, auth: &Rc<AuthCache>) -> Store {
-        let Some(member) = &backend.member else { return Store::Local(Rc::new(Local::new(&backend.storage))) };
+    pub fn new(worker: usize, connections: &Arc<Connections>, backend: &Backend, auth: &Rc<AuthCache>) -> Store {
+        let Some(member) = &backend.member else {
+            return Store::Local(Rc::new(Local::new(&backend.storage, Some(connections))));
+        };
         let replicated = Replicated::new(worker, &backend.storage, member);
         match &backend.node {
             None => Store::Replicated(Rc::new(replicated)),
@@ -146,6 +150,7 @@ impl Store {
         debug_assert!(self.has_keys());
         principal.authorize(&Access::Get(database, keys))?;
         let local = self.local();
+        local.note_read();
         local.with_worker(|worker| local.engine().get_many_in(worker, database, keys, |_, found| each(found)));
         Ok(())
     }
@@ -184,11 +189,11 @@ impl Store {
         }
     }
 
-    /// Waits until the response to which the receipt belongs may be sent: its commit is visible and, in a cluster, a quorum
-    /// has stored the commit or confirmed the leader.
+    /// Waits until the response to which the receipt belongs may be sent: its commit is visible and in the journal and, in a
+    /// cluster, a quorum has stored the commit or confirmed the leader.
     pub async fn barrier(&self, receipt: Receipt) -> Result<(), StoreError> {
         match self {
-            Store::Local(local) => local.wait_visible(receipt.position).await,
+            Store::Local(local) => local.wait_reached(receipt.position).await,
             Store::Replicated(replicated) => replicated.barrier(receipt).await,
             // A partition passes its own barrier before it releases its latches and returns a result.
             Store::Partitioned(_) => Ok(()),
@@ -199,6 +204,12 @@ impl Store {
     #[inline]
     pub fn is_visible(&self, position: Position) -> bool {
         self.local().engine().is_visible(position)
+    }
+
+    /// Returns whether the barrier has no commit to wait for at `position`.
+    #[inline]
+    pub fn is_reached(&self, position: Position) -> bool {
+        self.local().engine().is_reached(position)
     }
 
     /// Returns whether even a read must pass the barrier.

@@ -73,7 +73,7 @@ impl Store {
         match self {
             Store::Local(local) => {
                 let outcome = local.commit(key).await?;
-                local.wait_visible(outcome.position).await?;
+                local.wait_reached(outcome.position).await?;
                 Ok(outcome.result.clone()?)
             }
             Store::Replicated(replicated) => replicated.commit(key).await,

@@ -213,7 +213,8 @@ impl<'s> Session<'s> {
         needs_values: &dyn Fn(usize) -> bool,
         long_run: &LongRun<'_>,
     ) -> Result<Executed, RespError> {
-        let cx = Context { needs_values, before_long_run: Some(long_run), ..self.context() };
+        let cx =
+            Context { needs_values, publishes: long_run.publishes, before_long_run: Some(long_run), ..self.context() };
         self.store()?.execute(&cx, command).await.map_err(|error| self.error(error))
     }
 

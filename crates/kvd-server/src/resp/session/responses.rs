@@ -1,5 +1,5 @@
-//! Holds back responses until the commits that they depend on are visible, and replaces them with errors if that never
-//! happens.
+//! Holds back responses until the commits that they depend on are visible and in the journal, and replaces them with
+//! errors if that never happens.
 //!
 //! The leader of a cluster also holds back a response until a quorum has confirmed its leadership, unless the response depends
 //! only on the connection. WATCH is such a command, although it reads revisions, which are stale on a deposed leader. Its keys
@@ -13,7 +13,7 @@ use kvd_rest::reads::Reads;
 
 use super::Session;
 
-/// Buffered responses that must not be sent before their commits are visible.
+/// Buffered responses that must not be sent before their position is reached.
 pub(crate) struct Waiting {
     /// The output offset of the first waiting response.
     begin: usize,
@@ -27,7 +27,7 @@ impl Session<'_> {
         self.waiting.is_some()
     }
 
-    /// Registers the next response, which must not be sent before `position` is visible.
+    /// Registers the next response, which must not be sent before `position` is reached.
     #[inline]
     pub(crate) fn begin_response(&mut self, position: Position) {
         self.register_response(position, self.confirms);
@@ -45,7 +45,7 @@ impl Session<'_> {
         if let Some(waiting) = &mut self.waiting {
             waiting.answers += 1;
         } else if needs_confirmation
-            || position != Position::NONE && self.store.is_some_and(|store| !store.is_visible(position))
+            || position != Position::NONE && self.store.is_some_and(|store| !store.is_reached(position))
         {
             self.waiting = Some(Waiting { begin: self.output.len(), answers: 1 });
         }

@@ -1,8 +1,9 @@
-//! Lets a thread's responses wait until their commits are visible. Only one response waits on the engine, and the
-//! others wait for that response. The flusher therefore makes one wake-up system call per thread and fsync, instead of
-//! one per connection.
+//! Lets a thread's responses wait until their positions are reached. Only one response waits on the engine, and the others wait
+//! for that response. An append or an fsync therefore makes one wake-up system call per thread, instead of one per connection.
 
 use std::cell::Cell;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use kvd_engine::{Engine, Position};
 use kvd_types::Error;
@@ -10,18 +11,18 @@ use tokio::sync::Notify;
 
 /// The responses waiting on one thread.
 #[derive(Default)]
-pub(crate) struct VisibilityWaiters {
+pub(super) struct Barrier {
     /// Whether a response is currently waiting on the engine.
     has_first: Cell<bool>,
     /// Notified when the response that is waiting on the engine finishes waiting or is cancelled.
     first_ended: Notify,
 }
 
-impl VisibilityWaiters {
-    /// Waits until `position` is visible to readers. Fails with [`Error::OutcomeUnknown`] if it never will be.
-    pub(crate) async fn wait_visible(&self, engine: &Engine, position: Position) -> Result<(), Error> {
+impl Barrier {
+    /// Waits until `position` is reached. Fails with [`Error::OutcomeUnknown`] if it never will be.
+    pub(super) async fn wait(&self, engine: &Engine, position: Position) -> Result<(), Error> {
         // Positions increase, so the first waiter rarely needs a later position than those queued behind it.
-        while !engine.is_visible(position) {
+        while !engine.is_reached(position) {
             if self.has_first.get() {
                 self.first_ended.notified().await;
                 continue;
@@ -29,14 +30,30 @@ impl VisibilityWaiters {
 
             self.has_first.set(true);
             let _first = First(self);
+            if engine.is_ahead_of_journal() {
+                // Waiting wakes the appender, which should find all commits of this turn.
+                end_of_turn().await;
+            }
             return engine.reached(position).await;
         }
         Ok(())
     }
 }
 
+/// Lets the tasks that are ready run first. Unlike Tokio's `yield_now`, it does not poll the sockets.
+fn end_of_turn() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    poll_fn(move |context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
 /// A guard that wakes the other waiters, even if the first waiter is cancelled by a disconnect.
-struct First<'a>(&'a VisibilityWaiters);
+struct First<'a>(&'a Barrier);
 
 impl Drop for First<'_> {
     fn drop(&mut self) {
@@ -47,11 +64,10 @@ impl Drop for First<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::Future;
     use std::pin::Pin;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::{Context, Poll, Wake, Waker};
+    use std::task::{Context, Wake, Waker};
 
     use kvd_engine::Config;
     use kvd_journal::{Options, Policy};
@@ -94,8 +110,8 @@ mod tests {
         let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Always };
         let disk = SimDisk::new();
         let (engine, _) = Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap();
-        let waiters = VisibilityWaiters::default();
-        let ask = |position| Asked(Box::pin(waiters.wait_visible(&engine, position)), Arc::default());
+        let barrier = Barrier::default();
+        let ask = |position| Asked(Box::pin(barrier.wait(&engine, position)), Arc::default());
 
         let position = set(&engine);
         let [mut gone, mut first, mut next] = [position; 3].map(ask);
