@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "slowlog|len" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
         "" "Reports how many entries the slow log holds." Plan(slowlog_len);
     "slowlog|reset" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "" "Removes the slow log entries whose keys the token can read." Plan(slowlog_reset);
+        "" "Removes all entries of the slow log." Plan(slowlog_reset);
 };
 
 /// The number of entries that SLOWLOG GET returns by default.

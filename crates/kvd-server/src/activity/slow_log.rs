@@ -135,15 +135,6 @@ impl SlowLog {
         locked(&self.log).entries.clear();
     }
 
-    /// Removes the entries whose keys the client can all see. An entry without keys does not belong to any client.
-    pub(crate) fn clear_readable(&self, principal: &Principal) {
-        let is_readable = |keys: &SlowKeys| {
-            let readable = keys.first.iter().filter_map(|key| key.report_to(principal));
-            keys.count > 0 && readable.count() == keys.count
-        };
-        locked(&self.log).entries.retain(|entry| !is_readable(&entry.keys));
-    }
-
     pub(crate) fn spikes(&self) -> Spikes {
         locked(&self.log).spikes.clone()
     }

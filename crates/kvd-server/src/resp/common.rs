@@ -8,7 +8,7 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{CLUSTER_DISABLED, RespError};
 use kvd_rest::body::StatsAnswer;
 use kvd_script::Script;
-use kvd_store::{Access, Backend, Principal, Published};
+use kvd_store::{Access, AuditSubject, Backend, Principal, Published, StoreError};
 use kvd_types::Database;
 
 use super::access::publishing;
@@ -112,12 +112,23 @@ pub(crate) async fn answer<C: Caller>(caller: &mut C, shared: &Shared, action: &
             let (principal, output) = caller.principal_and_output();
             write_pubsub(output, &shared.server.channels, principal, command)?;
         }
-        Action::Diagnostics(
-            command @ (Diagnostics::SlowLogGet(_) | Diagnostics::SlowLogLen | Diagnostics::SlowLogReset),
-        ) => {
+        Action::Diagnostics(Diagnostics::SlowLogGet(count)) => {
             caller.authorize(&Access::Stats)?;
             let (principal, output) = caller.principal_and_output();
-            slow_log::answer(output, &shared.server, principal, command);
+            slow_log::write_entries(output, &shared.server, principal, *count);
+        }
+        Action::Diagnostics(Diagnostics::SlowLogLen) => {
+            caller.authorize(&Access::Stats)?;
+            caller.output().count(shared.server.activity.slow_log.len());
+        }
+        Action::Diagnostics(Diagnostics::SlowLogReset) => {
+            // `Caller::authorize` would not audit a job, but even a run that is abandoned clears the log.
+            let (principal, output) = caller.principal_and_output();
+            let access = Access::Control("reset slow log", &AuditSubject::SERVER);
+            principal.authorize(&access).map_err(|denied| StoreError::from(denied).to_resp("slowlog|reset"))?;
+
+            shared.server.activity.slow_log.clear();
+            output.ok();
         }
         Action::Wait(_) => caller.output().count(shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
         Action::Cluster(_) if !info::is_partitioned(&shared.server) => {

@@ -1,34 +1,18 @@
-//! SLOWLOG.
+//! The replies of SLOWLOG.
 
-use kvd_redis::Diagnostics;
 use kvd_resp::encode::Output;
 use kvd_rest::activity::SlowEntry;
-use kvd_store::{Access, AuditSubject, Principal};
+use kvd_store::Principal;
 
 use crate::activity::Protocol;
 use crate::state::ServerState;
 
-/// Executes a subcommand of SLOWLOG, and writes its reply.
-pub(crate) fn answer(output: &mut Output, server: &ServerState, principal: &Principal, command: &Diagnostics<'_>) {
-    let slow_log = &server.activity.slow_log;
-    match command {
-        Diagnostics::SlowLogGet(count) => {
-            let entries = slow_log.report(principal, *count).entries;
-            output.array(entries.len());
-            for entry in &entries {
-                write_entry(output, entry);
-            }
-        }
-        Diagnostics::SlowLogLen => output.count(slow_log.len()),
-        Diagnostics::SlowLogReset => {
-            if principal.authorize(&Access::Control("reset slow log", &AuditSubject::SERVER)).is_ok() {
-                slow_log.clear();
-            } else {
-                slow_log.clear_readable(principal);
-            }
-            output.simple("OK");
-        }
-        other => unreachable!("not a subcommand of SLOWLOG: {other:?}"),
+/// Writes the `count` newest entries, with the keys that the client may read.
+pub(crate) fn write_entries(output: &mut Output, server: &ServerState, principal: &Principal, count: usize) {
+    let entries = server.activity.slow_log.report(principal, count).entries;
+    output.array(entries.len());
+    for entry in &entries {
+        write_entry(output, entry);
     }
 }
 

@@ -49,16 +49,24 @@ fn reports_show_only_readable_keys() {
 }
 
 #[test]
-fn slowlog_reset_clears_only_the_entries_that_a_token_can_read() {
+fn only_an_admin_can_reset_the_slow_log() {
     let server = AuthServer::start("", &LOG_ALL);
-    let reader = server.token(&["create", "reader", "--read=app/"]);
     let mut admin = server.resp(&server.admin);
     admin.run_line("GET private");
-    admin.run_line("GET app/a");
 
-    assert_eq!(server.resp(&reader).run_line("SLOWLOG RESET"), "OK");
-    let log = admin.run_line("SLOWLOG GET -1");
-    assert!(log.contains("private") && !log.contains("app/a"), "{log}");
+    for (name, permission) in [("reader", "--read="), ("writer", "--write=")] {
+        let mut client = server.resp(&server.token(&["create", name, permission]));
+        for lines in [
+            &["SLOWLOG RESET"][..],
+            &["EVAL return(redis.call('slowlog','reset')) 0"],
+            &["MULTI", "SLOWLOG RESET", "EXEC"],
+            &["MULTI", "SLOWLOG RESET", "DBSIZE", "EXEC"],
+        ] {
+            let replies: String = lines.iter().map(|line| client.run_line(line)).collect();
+            assert!(replies.contains("(error) NOPERM"), "{name}, {lines:?}: {replies}");
+        }
+    }
+    assert!(admin.run_line("SLOWLOG GET -1").contains("private"));
 
     assert_eq!(admin.run_line("SLOWLOG RESET"), "OK");
     assert!(!admin.run_line("SLOWLOG GET -1").contains("private"));
