@@ -5,8 +5,8 @@ from .datasets import Dataset, Shape
 
 # A data command has the flag `readonly` or `write`, or is listed here.
 UNFLAGGED_DATA_COMMANDS = {"EVAL", "EVALSHA", "EXEC", "FCALL", "MULTI", "PUBLISH", "SPUBLISH", "WATCH"}
-# kvd replies to these commands with an error, unless its memory policy evicts keys.
-REJECTED_COMMANDS = {"OBJECT FREQ"}
+# kvd replies to these commands with an error. OBJECT FREQ works only if the memory policy evicts keys.
+REJECTED_COMMANDS = {"OBJECT FREQ", "OBJECT IDLETIME"}
 # These commands have the flag `write`, but change no key.
 LIBRARY_COMMANDS = {"FUNCTION DELETE", "FUNCTION FLUSH", "FUNCTION LOAD", "FUNCTION RESTORE"}
 
@@ -58,7 +58,6 @@ METADATA = [
     Case("TOUCH {key}"),
     Case("TYPE {key}"),
     Case("OBJECT ENCODING {key}"),
-    Case("OBJECT IDLETIME {key}", allows_empty=True),
     Case("OBJECT REFCOUNT {key}"),
     Case("MEMORY USAGE {key}"),
 ]

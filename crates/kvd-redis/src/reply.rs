@@ -62,7 +62,7 @@ pub enum ReplyFormat {
     Memory {
         key_bytes: usize,
     },
-    /// The reply to OBJECT IDLETIME. It is 0 for any existing key, because kvd does not track idle time.
+    /// The reply to OBJECT IDLETIME. It is an error for any existing key, because kvd does not track idle time.
     IdleTime,
     /// The reply to OBJECT REFCOUNT. It is 1 for any existing key, because values are not shared between keys.
     ReferenceCount,
@@ -187,7 +187,7 @@ fn write_result(output: &mut Output, format: ReplyFormat, now: Now, reply: Reply
             let value_bytes = entry.collection.as_ref().map_or(entry.value.len(), |members| members.stored_bytes());
             output.count(key_bytes + value_bytes + content_type + RECORD_OVERHEAD_BYTES as usize);
         }),
-        ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.integer(0)),
+        ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.error(error::NO_IDLE_TIME)),
         ReplyFormat::ReferenceCount => of_key(output, entry, |output, _| output.integer(1)),
         ReplyFormat::Frequency => of_key(output, entry, |output, _| output.error(error::NO_FREQUENCY)),
         ReplyFormat::KnownFrequency(count) => of_key(output, entry, |output, _| output.integer(count.into())),

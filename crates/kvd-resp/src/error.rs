@@ -22,6 +22,9 @@ pub const INVALID_CURSOR: &str = "ERR invalid cursor";
 pub const PROTOCOL_NOT_AN_INTEGER: &str = "ERR Protocol version is not an integer or out of range";
 pub const NO_FREQUENCY: &str = "ERR kvd tracks the access frequency only if maxmemory-policy evicts keys, and does not report \
      it to scripts; `kvcli top` shows the hot keys with any policy";
+/// Valkey's error under an LFU policy. Like that policy, kvd never records when a key was last used.
+pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
+     switching between policies at runtime LRU and LFU data will take some time to adjust.";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 

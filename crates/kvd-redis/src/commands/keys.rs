@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "object|help" 2 [LOADING STALE] NONE Generic "6.2.0" "O(1)"
         "" "Lists the subcommands of OBJECT and their arguments." Plan(help);
     "object|idletime" 3 [READ] SECOND Generic "2.2.3" "O(1)"
-        "key" "Returns 0 for an existing key, because kvd does not track idle time." Plan(object_idletime);
+        "key" "Fails for an existing key, because kvd does not track idle time." Plan(object_idletime);
     "object|refcount" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns the reference count of a value, which is always 1." Plan(object_refcount);
     "rename" 3 [WRITE] TWO Generic "1.0.0" "O(1)"
