@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) chunk: Cell<Chunk>,
     /// The sequence number of the current run. Libraries use it to detect settings left over from an earlier run.
     pub(crate) run_number: Cell<u64>,
+    /// Whether this run has changed a setting of a private `cjson` instance from an earlier run.
+    pub(crate) has_changed_kept_settings: Cell<bool>,
     /// Whether the script has selected RESP3 with `redis.setresp` in this run.
     pub(crate) is_resp3: Cell<bool>,
     /// The state of `math.random`.
@@ -57,6 +59,7 @@ impl Context {
             limits: Limits::new(lua, host)?,
             chunk: Cell::new(Chunk::Script),
             run_number: Cell::new(0),
+            has_changed_kept_settings: Cell::new(false),
             is_resp3: Cell::new(false),
             random: Cell::new(0),
             proxies: lua.create_table()?,

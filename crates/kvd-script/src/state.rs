@@ -241,6 +241,11 @@ impl State {
 
     /// Returns whether the variables of a function are known to be the same as before a recent call.
     fn has_original_variables(&self, registered: &Registered) -> bool {
+        // The settings of `cjson` are not Lua values, so the fingerprint does not cover them.
+        if self.context.has_changed_kept_settings.get() {
+            return false;
+        }
+
         let original = registered.fingerprint.get();
         original.is_some() && original == self.fingerprint(registered)
     }
@@ -375,6 +380,7 @@ impl State {
     ) -> Outcome<()> {
         let context = &self.context;
         context.run_number.set(context.run_number.get() + 1);
+        context.has_changed_kept_settings.set(false);
         context.is_resp3.set(false);
         // Spreads seeds that are close to each other over the generator's 48 bits.
         context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);

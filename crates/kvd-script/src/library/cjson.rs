@@ -1,4 +1,6 @@
-//! The settings and encoder of the `cjson` library, compatible with Lua CJSON 2.1.0. Settings last for one run.
+//! The settings and encoder of the `cjson` library, compatible with Lua CJSON 2.1.0.
+//!
+//! All scripts share the global instance, so its settings last for one run. An instance from `cjson.new` keeps its settings.
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
@@ -41,13 +43,39 @@ const SETTERS: [(&str, &[Setting]); 7] = [
     ("decode_invalid_numbers", &[Setting::DecodeInvalid]),
 ];
 
-/// The current settings, tagged with the number of the run that set them.
-#[derive(Clone, Default)]
-struct Settings(Rc<Cell<Option<(u64, Values)>>>);
+/// The settings of one instance of the library.
+struct Settings {
+    values: Cell<Values>,
+    lifetime: Lifetime,
+}
+
+/// How long an instance keeps its settings.
+enum Lifetime {
+    /// The settings of the global instance apply only in the run that has set them.
+    Run { run_number: Cell<u64> },
+    /// A private instance keeps its settings, also if a function stores it for later calls.
+    Instance { created_in_run: u64 },
+}
 
 impl Settings {
     fn values(&self, call: &Call<'_>) -> Values {
-        self.0.get().filter(|(run, _)| *run == call.context.run_number.get()).map_or(DEFAULTS, |(_, values)| values)
+        match &self.lifetime {
+            Lifetime::Run { run_number } if run_number.get() != call.context.run_number.get() => DEFAULTS,
+            _ => self.values.get(),
+        }
+    }
+
+    fn set_values(&self, call: &Call<'_>, values: Values) {
+        let current_run = call.context.run_number.get();
+        let has_changed = self.values.replace(values) != values;
+
+        match &self.lifetime {
+            Lifetime::Run { run_number } => run_number.set(current_run),
+            Lifetime::Instance { created_in_run } if has_changed && *created_in_run != current_run => {
+                call.context.has_changed_kept_settings.set(true);
+            }
+            Lifetime::Instance { .. } => {}
+        }
     }
 
     /// Updates each setting whose argument is not nil, and returns the values of all of `settings`.
@@ -71,7 +99,7 @@ impl Settings {
             }?);
         }
 
-        self.0.set(Some((call.context.run_number.get(), values)));
+        self.set_values(call, values);
         Ok(results)
     }
 }
@@ -101,14 +129,18 @@ fn integer(call: &Call<'_>, at: usize, value: &mut usize, range: RangeInclusive<
 }
 
 pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
-    let settings = Settings::default();
+    install_instance(library, Lifetime::Run { run_number: Cell::new(0) })
+}
+
+fn install_instance(library: &Library<'_>, lifetime: Lifetime) -> mlua::Result<()> {
+    let settings = Rc::new(Settings { values: Cell::new(DEFAULTS), lifetime });
     for (name, changed) in SETTERS {
-        let settings = settings.clone();
+        let settings = Rc::clone(&settings);
         library.add(name, move |call| settings.change(call, changed))?;
     }
 
     let add = |name, body: fn(&Call<'_>, Values) -> Outcome<Value>| {
-        let settings = settings.clone();
+        let settings = Rc::clone(&settings);
         library.add(name, move |call| match call.count() {
             1 => body(call, settings.values(call)),
             _ => bad_argument(1, "expected 1 argument"),
@@ -125,7 +157,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
 
     library.add("new", |call| {
         let library = Library { lua: call.lua, context: call.context, table: call.lua.create_table()? };
-        install(&library)?;
+        install_instance(&library, Lifetime::Instance { created_in_run: call.context.run_number.get() })?;
         Ok(Value::Table(library.table))
     })?;
 

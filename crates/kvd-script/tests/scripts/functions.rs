@@ -93,3 +93,36 @@ fn a_filled_cache_survives_an_interrupted_call() {
     assert_eq!(harness.call(&source, &[b"halt", b"second"]), Err(Failure::Halted));
     assert_eq!(harness.call(&source, &[b"ping", b"third"]), Ok(bulk(b"first")));
 }
+
+#[test]
+fn only_a_private_cjson_instance_keeps_its_settings() {
+    let mut harness = Harness::new(SMALL);
+    let source = library(
+        "if not kept.json then
+            kept.json = cjson.new()
+            kept.json.encode_number_precision(4)
+            cjson.encode_number_precision(2)
+        end
+        return kept.json.encode(1.23456) .. ' ' .. cjson.encode(1.23456)",
+    );
+
+    assert_eq!(harness.call(&source, &[]), Ok(bulk(b"1.235 1.2")));
+    assert_eq!(harness.call(&source, &[]), Ok(bulk(b"1.235 1.23456")));
+}
+
+#[test]
+fn an_interrupted_call_leaves_no_changed_cjson_setting() {
+    let mut harness = Harness::new(SMALL);
+    let source = library(
+        "kept.json = kept.json or cjson.new()
+        local text = kept.json.encode(1.23456)
+        kept.json.encode_number_precision(2)
+        redis.call(arguments[1])
+        kept.json.encode_number_precision(14)
+        return text",
+    );
+
+    assert_eq!(harness.call(&source, &[b"ping"]), Ok(bulk(b"1.23456")));
+    assert_eq!(harness.call(&source, &[b"halt"]), Err(Failure::Halted));
+    assert_eq!(harness.call(&source, &[b"ping"]), Ok(bulk(b"1.23456")));
+}
