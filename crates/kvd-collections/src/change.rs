@@ -70,19 +70,22 @@ impl Version<'_> {
             }
             (Hash, Edit::Remove { section: FieldExpiries, name }) => Ok(self.set_field_expiry(name, None)),
             (Stream, Edit::Put { section: Entries, name, value }) => {
-                Ok(self.change_trees(|trees| trees.sequence.put(name, value)))
+                let has_changed = self.change_trees(|trees| trees.sequence.put(name, value));
+                Ok(self.stamp_if(has_changed))
             }
             (Stream, Edit::Put { section: Metadata, name, value }) => {
                 Ok(self.change_trees(|trees| trees.members.put(name, value)))
             }
             (Stream, Edit::Remove { section: Entries, name }) => {
-                Ok(self.change_trees(|trees| trees.sequence.remove(name)))
+                let has_changed = self.change_trees(|trees| trees.sequence.remove(name));
+                Ok(self.stamp_if(has_changed))
             }
             (Stream, Edit::Remove { section: Metadata, name }) => {
                 Ok(self.change_trees(|trees| trees.members.remove(name)))
             }
             (List, Edit::Insert { rank, value }) => self.insert(rank, value).map(|()| true),
-            (List | SortedSet | Stream, Edit::Cut { rank, count }) => self.cut(rank, count).map(|()| count > 0),
+            (List | SortedSet, Edit::Cut { rank, count }) => self.cut(rank, count).map(|()| count > 0),
+            (Stream, Edit::Cut { rank, count }) => self.cut(rank, count).map(|()| self.stamp_if(count > 0)),
             (PagedString, Edit::Write { offset, bytes }) => self.write(offset, bytes).map(|()| true),
             _ => Err(WRONG_KIND),
         }

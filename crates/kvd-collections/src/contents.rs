@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The optional field has the address of the version's trees (8 bytes), or the result of [`Contents::member_bytes`] for a packed
-//! sorted set (2 bytes). The layout exists only in memory.
+//! sorted set (2 bytes). A stream has its [stamp](Contents::entries_stamp) in place of packed members. The layout exists only in
+//! memory.
 
 use std::ptr;
 
@@ -186,6 +187,13 @@ impl Contents {
     pub(crate) fn trees(&self) -> &Trees {
         // SAFETY: the caller of `from_bytes` has borrowed the trees at this address for as long as `self`.
         self.trees_address().map_or(&NO_TREES, |address| unsafe { &*ptr::with_exposed_provenance(address) })
+    }
+
+    /// Returns a number that identifies a stream's entries, or `None` for another kind. Creating a stream, and adding or removing
+    /// entries, draws a new stamp. Changes to groups and to the header keep it. Other processes have other stamps.
+    pub fn entries_stamp(&self) -> Option<u64> {
+        (self.kind() == Kind::Stream)
+            .then(|| u64::from_ne_bytes(*self.rest.last_chunk().expect("a stream has a stamp")))
     }
 
     /// Returns the encoded packed members.

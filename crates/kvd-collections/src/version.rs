@@ -3,6 +3,8 @@
 //! A draft shares or borrows its base until its first edit, and then edits a private allocation. The account learns of all the
 //! draft's allocations at once, when the draft is finished or dropped.
 
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
 use std::ops::{Deref, Range};
 use std::{mem, ptr};
 
@@ -205,6 +207,18 @@ fn buffer_with(head: Head, size: usize, fill: impl FnOnce(&mut [u8])) -> Buffer<
     Buffer::filled(Header::default(), head.len() + size, |to| fill(head.write(to)))
 }
 
+/// Returns a new value for [`Contents::entries_stamp`]. Each thread counts from a random start, so threads share no counter, and
+/// two stamps are equal only with a probability of 2^-64.
+fn next_stamp() -> [u8; size_of::<u64>()] {
+    thread_local! {
+        static STAMP: Cell<u64> = Cell::new(RandomState::new().hash_one(()));
+    }
+
+    let stamp = STAMP.get().wrapping_add(1);
+    STAMP.set(stamp);
+    stamp.to_ne_bytes()
+}
+
 fn first_header(account: &MemoryAccount) -> Header {
     Header { account: Some(account.shard().clone()), trees: None, counted_bytes: 0 }
 }
@@ -223,7 +237,9 @@ impl Deref for Version<'_> {
 
 impl Version<'static> {
     pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Version<'static> {
-        Version::Allocated(Allocation::new(buffer_with(Head::new(kind), 0, |_| {}), first_header(account)))
+        let stamp: &[u8] = if kind == Kind::Stream { &next_stamp() } else { &[] };
+        let buffer = buffer_with(Head::new(kind), stamp.len(), |to| to.copy_from_slice(stamp));
+        Version::Allocated(Allocation::new(buffer, first_header(account)))
     }
 
     /// Continues a finished version. A reader's copy joins `account`.
@@ -274,6 +290,17 @@ impl Version<'_> {
 
         let Version::Allocated(allocation) = self else { unreachable!("the version has just been allocated") };
         allocation
+    }
+
+    /// Gives a stream a new [stamp](Contents::entries_stamp) if its entries have changed, and returns `has_changed`.
+    #[inline]
+    pub(crate) fn stamp_if(&mut self, has_changed: bool) -> bool {
+        if has_changed {
+            self.make_private()
+                .0
+                .change_bytes(|bytes| *bytes.last_chunk_mut().expect("a stream has a stamp") = next_stamp());
+        }
+        has_changed
     }
 
     /// Edits the trees.

@@ -18,7 +18,7 @@ pub fn to_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> {
         Condition::Absent => Some((IF_NONE_MATCH, any)),
         Condition::AnyOf(tags) => Some((IF_MATCH, quoted(tags)?)),
         Condition::NoneOf(tags) => Some((IF_NONE_MATCH, quoted(tags)?)),
-        Condition::Always | Condition::Revision(_) | Condition::Value(_) => None,
+        Condition::Always | Condition::Revision(_) | Condition::Value(_) | Condition::StreamUnchanged { .. } => None,
     }
 }
 

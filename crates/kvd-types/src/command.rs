@@ -143,6 +143,15 @@ pub enum Condition {
     NoneOf(Vec<Etag>),
     /// The key's current value has exactly these bytes.
     Value(Bytes),
+    /// The key was last written at `revision`, or it is a stream in which only consumer groups or the header have changed since
+    /// then. Only the server creates this condition, for WATCH.
+    #[doc(hidden)]
+    StreamUnchanged {
+        /// The revision that was read.
+        revision: Revision,
+        /// The [fingerprint](crate::ValueRef::stream_fingerprint) of that version.
+        fingerprint: u64,
+    },
 }
 
 /// An atomic read-modify-write of one key. A missing key is treated as an empty value or as 0.

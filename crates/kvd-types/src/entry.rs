@@ -1,6 +1,7 @@
 //! One version of a key, and its value of any type.
 
 use std::borrow::Cow;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -94,6 +95,15 @@ impl<'v> ValueRef<'v> {
                 Cow::Owned(joined)
             }
         }
+    }
+
+    /// Returns a fingerprint of a stream's entries and its key's `expiry`, or `None` for another type. It does not cover the
+    /// consumer groups, and is valid only in this process.
+    pub fn stream_fingerprint(self, expiry: Option<Expiry>) -> Option<u64> {
+        let ValueRef::Collection(collection) = self else { return None };
+        let mut hasher = DefaultHasher::new();
+        (collection.entries_stamp()?, expiry).hash(&mut hasher);
+        Some(hasher.finish())
     }
 
     /// Returns the whole of a plain or paged string, or `None` for another type.

@@ -71,7 +71,7 @@ impl Now {
 }
 
 /// The time at which a value expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Expiry {
     /// A deadline on the monotonic clock, in milliseconds.
     Elapsed(u64),

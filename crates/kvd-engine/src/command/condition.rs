@@ -9,6 +9,7 @@ pub(crate) trait ConditionTarget: Copy {
     fn revision(self) -> Revision;
     fn has_value(self, value: &[u8]) -> bool;
     fn is_string(self) -> bool;
+    fn stream_fingerprint(self) -> Option<u64>;
 }
 
 impl ConditionTarget for Version<'_> {
@@ -23,6 +24,10 @@ impl ConditionTarget for Version<'_> {
     fn is_string(self) -> bool {
         self.record.value_ref().string_len().is_some()
     }
+
+    fn stream_fingerprint(self) -> Option<u64> {
+        self.record.value_ref().stream_fingerprint(self.record.expiry())
+    }
 }
 
 impl ConditionTarget for &Entry {
@@ -36,6 +41,10 @@ impl ConditionTarget for &Entry {
 
     fn is_string(self) -> bool {
         self.value_ref().string_len().is_some()
+    }
+
+    fn stream_fingerprint(self) -> Option<u64> {
+        self.value_ref().stream_fingerprint(self.expiry)
     }
 }
 
@@ -55,6 +64,10 @@ pub(crate) fn holds(condition: &Condition, current: Option<impl ConditionTarget>
         Condition::AnyOf(tags) => current.is_some_and(|version| is_one_of(tags, version, epoch)),
         Condition::NoneOf(tags) => current.is_none_or(|version| !is_one_of(tags, version, epoch)),
         Condition::Value(value) => current.is_some_and(|version| version.has_value(value)),
+        // The revision decides after a change of the leader, and across partitions, where the fingerprint always differs.
+        Condition::StreamUnchanged { revision, fingerprint } => current.is_some_and(|version| {
+            version.revision() == *revision || version.stream_fingerprint() == Some(*fingerprint)
+        }),
     }
 }
 

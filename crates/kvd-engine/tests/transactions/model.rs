@@ -237,6 +237,7 @@ impl Run<'_> {
             Condition::AnyOf(tags) => entry.is_some_and(|entry| tagged(tags, &entry)),
             Condition::NoneOf(tags) => entry.is_none_or(|entry| !tagged(tags, &entry)),
             Condition::Value(value) => entry.is_some_and(|entry| entry.value == value),
+            Condition::StreamUnchanged { .. } => unreachable!("the model has no streams"),
         }
     }
 

@@ -229,7 +229,7 @@ impl<'a> ConditionWire<'a> {
                 [tag] => wire.etag = Some(EtagText(*tag)),
                 _ => return Err(NoBatchForm),
             },
-            Condition::NoneOf(_) => return Err(NoBatchForm),
+            Condition::NoneOf(_) | Condition::StreamUnchanged { .. } => return Err(NoBatchForm),
             Condition::Value(value) => (wire.value, wire.value_b64) = pair(value, format, false),
         }
         Ok(Some(wire))

@@ -35,3 +35,4 @@ mod slow;
 mod stopping;
 mod tracking;
 mod transactions;
+mod watched_streams;

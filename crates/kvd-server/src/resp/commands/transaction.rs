@@ -4,7 +4,7 @@ use kvd_redis::{Action, CommandSpec, Flags, Plan};
 use kvd_resp::error::{self, RespError, never_fits, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{CommandRef, Executed, Principal, Store, StoreError};
-use kvd_types::{Check, Command, Condition, Database, Error, KEY_BYTES_CEILING, Key, LimitExceeded, Reply};
+use kvd_types::{Check, Command, Condition, Database, Entry, Error, KEY_BYTES_CEILING, Key, LimitExceeded, Reply};
 
 use crate::resp::access::{access_of, check_inside};
 use crate::resp::session::Session;
@@ -174,7 +174,7 @@ pub(crate) async fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Resu
         drop(peek);
 
         let condition = match result.map_err(|error| refusal(&error))? {
-            Reply::Got { entry: Some(entry), .. } => Condition::Revision(entry.revision),
+            Reply::Got { entry: Some(entry), .. } => watch_condition(&entry),
             _ => Condition::Absent,
         };
         session.watched.add(Check { key, condition }, &session.server.config.resp_limits)?;
@@ -185,6 +185,14 @@ pub(crate) async fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Resu
     session.begin_action_response(position);
     session.output.simple("OK");
     Ok(())
+}
+
+/// Returns the condition that a watched key has not changed. As in Redis, the work of a stream's consumers is not a change.
+fn watch_condition(entry: &Entry) -> Condition {
+    match entry.value_ref().stream_fingerprint(entry.expiry) {
+        Some(fingerprint) => Condition::StreamUnchanged { revision: entry.revision, fingerprint },
+        None => Condition::Revision(entry.revision),
+    }
 }
 
 /// Ends the transaction, and returns its queue and preconditions. Fails if EXEC must not run them.

@@ -92,6 +92,9 @@ pub struct WatchedKey {
     /// `None` if the key did not exist.
     #[n(1)]
     revision: Option<u64>,
+    /// The fingerprint of a stream. A node that does not know this field compares only the revision.
+    #[n(2)]
+    fingerprint: Option<u64>,
 }
 
 /// A pub/sub message to publish after a commit.
@@ -162,14 +165,20 @@ impl From<WireWait> for Wait {
 
 impl WatchedKey {
     pub fn of(Check { key, condition }: Check<'static>) -> WatchedKey {
-        WatchedKey {
-            key: WireKey(key),
-            revision: if let Condition::Revision(revision) = condition { Some(revision.0) } else { None },
-        }
+        let (revision, fingerprint) = match condition {
+            Condition::Revision(revision) => (Some(revision.0), None),
+            Condition::StreamUnchanged { revision, fingerprint } => (Some(revision.0), Some(fingerprint)),
+            _ => (None, None),
+        };
+        WatchedKey { key: WireKey(key), revision, fingerprint }
     }
 
     pub fn check(&self) -> Check<'static> {
-        let condition = self.revision.map_or(Condition::Absent, |revision| Condition::Revision(Revision(revision)));
+        let condition = match (self.revision.map(Revision), self.fingerprint) {
+            (None, _) => Condition::Absent,
+            (Some(revision), None) => Condition::Revision(revision),
+            (Some(revision), Some(fingerprint)) => Condition::StreamUnchanged { revision, fingerprint },
+        };
         Check { key: self.key.0.clone(), condition }
     }
 }
