@@ -148,6 +148,9 @@ pub struct Worker {
     pub(crate) keeps_shown: bool,
     /// If set, a commit fails with a conflict when one of these databases has changed after this revision.
     pub(crate) unchanged: Option<(Databases, Revision)>,
+    /// The databases that the commit clears or swaps. It overwrites their expired keys without removing them first, because it
+    /// would conflict with that removal.
+    pub(crate) replaced: Databases,
     /// Opaque bytes that the next commit carries into the Raft log.
     pub(crate) mark: Option<Mark>,
     /// Whether commits fail instead of waiting for a last attempt, because the thread also has other stores to maintain.
@@ -326,6 +329,7 @@ impl Engine {
             awaited: None,
             keeps_shown: false,
             unchanged: None,
+            replaced: Databases::NONE,
             mark: None,
             is_maintaining: false,
         }

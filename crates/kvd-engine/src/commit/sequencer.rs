@@ -284,13 +284,18 @@ impl Sequencer {
         self.pin_at(false, false, |_| self.visible().0).expect("only transaction pins are limited")
     }
 
-    /// Pins the newest revision for one optimistic transaction.
-    pub(crate) fn pin_last(&self) -> Arc<Pinned> {
-        self.pin_at(false, true, |state| state.last).expect("only transaction pins are limited")
+    /// Pins the newest revision for one optimistic transaction, and sets `key_counts` to the sizes of the databases at that
+    /// revision.
+    pub(crate) fn pin_last(&self, key_counts: &mut [u64; Database::COUNT]) -> Arc<Pinned> {
+        let revision = |state: &State| {
+            *key_counts = state.databases.each_ref().map(Sizes::key_count);
+            state.last
+        };
+        self.pin_at(false, true, revision).expect("only transaction pins are limited")
     }
 
     /// Registers a pin. Returns `None` if it would exceed the transaction limit.
-    fn pin_at(&self, is_transaction: bool, at_last: bool, revision: impl Fn(&State) -> u64) -> Option<Arc<Pinned>> {
+    fn pin_at(&self, is_transaction: bool, at_last: bool, revision: impl FnOnce(&State) -> u64) -> Option<Arc<Pinned>> {
         // Allocate and free only outside the sequencer lock.
         let mut pinned = Arc::new(Pinned::new(is_transaction));
         let mut spare_pins = Vec::new();
@@ -314,12 +319,13 @@ impl Sequencer {
 
             let pin = Arc::get_mut(&mut pinned).expect("the pin is not shared yet");
             pin.leadership_epoch = self.leadership_epoch();
+            let wanted_revision = Revision(revision(state));
             if self.follows() {
                 // A follower never reads above the visible revision, because those commits may be discarded.
                 pin.revision = self.visible();
                 pin.now = self.clocks.readers();
             } else {
-                pin.revision = Revision(revision(state));
+                pin.revision = wanted_revision;
                 pin.now = if at_last { self.now() } else { self.clocks.readers() };
             }
 

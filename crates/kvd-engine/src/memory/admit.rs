@@ -163,8 +163,7 @@ fn admit(
     mut demand: CapacityDemand,
     mut commit: impl FnMut(&mut Worker, &CapacityDemand, &Admission) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
-    // A commit that depends on whole databases, such as a swap, would conflict with its own removal of their expired keys.
-    let unchecked = worker.unchanged.map_or(Databases::NONE, |(databases, _)| databases);
+    let unchecked = worker.replaced;
     let mut has_retried = false;
     let mut removals = ExpiryRemovals::default();
     loop {

@@ -102,8 +102,12 @@ pub struct OptimisticTxn {
     is_supplied: bool,
     /// The databases whose keys are all in `keys`. Any other commit to them is a conflict.
     whole: Databases,
-    /// The number of keys in each database, cached on first use.
-    sizes: Option<[u64; Database::COUNT]>,
+    /// The databases that were listed or counted. If the transaction writes, any other commit to them is a conflict.
+    scanned: Databases,
+    /// The shortest TTL among the keys that were listed.
+    listed_ttl_ms_min: u64,
+    /// The number of keys in each database at the pinned revision.
+    key_counts: [u64; Database::COUNT],
     /// The bytes of `keys` currently charged to the store.
     charged_bytes: usize,
     /// The operation counts to add to the statistics on commit.
@@ -127,7 +131,9 @@ impl Engine {
             keys: Keys::new(self.parts().keyed_hasher),
             is_supplied: false,
             whole: Databases::NONE,
-            sizes: None,
+            scanned: Databases::NONE,
+            listed_ttl_ms_min: u64::MAX,
+            key_counts: [0; Database::COUNT],
             charged_bytes: 0,
             tally: Tally::default(),
             saved_tally: Tally::default(),
@@ -151,7 +157,7 @@ impl OptimisticTxn {
 
         let sequencer = &store.sequencer;
         self.is_now_outdated = sequencer.clocks.is_frozen() && sequencer.enter().excludes(self.worker.number);
-        self.pinned = (scope == Scope::Long).then(|| sequencer.pin_last());
+        self.pinned = (scope == Scope::Long).then(|| sequencer.pin_last(&mut self.key_counts));
         (self.start_position, self.now) = match &self.pinned {
             Some(pinned) => (Position::new(pinned.leadership_epoch, pinned.revision), pinned.now),
             // Load the revision before the time, so that the time is not earlier than any commit that is read.
@@ -170,9 +176,10 @@ impl OptimisticTxn {
     pub fn discard(&mut self) {
         self.release();
         self.keys.clear();
-        self.sizes = None;
         self.is_supplied = false;
         self.whole = Databases::NONE;
+        self.scanned = Databases::NONE;
+        self.listed_ttl_ms_min = u64::MAX;
         self.tally = Tally::default();
         self.abort = None;
     }
@@ -313,8 +320,10 @@ impl OptimisticTxn {
         let demand = tracked_keys.iter().fold(CapacityDemand::NONE, |demand, tracked| {
             keys.write_of(tracked).map_or(demand, |write| write.add_demand(demand, &tracked.key))
         });
-        let is_whole_checked = self.whole != Databases::NONE && !failpoint!(WholeNotChecked);
-        worker.unchanged = is_whole_checked.then_some((self.whole, self.start_position.revision()));
+        let validated = if has_writes { self.scanned.iter().fold(self.whole, Databases::with) } else { self.whole };
+        let validates_databases = validated != Databases::NONE && !failpoint!(WholeNotChecked);
+        worker.unchanged = validates_databases.then_some((validated, self.start_position.revision()));
+        worker.replaced = self.whole;
 
         let committed = match tracked_keys {
             [tracked] => admit::one(store, worker, &tracked.key, demand, &mut |current, moment, _| {

@@ -10,4 +10,5 @@ mod interactive;
 mod large;
 mod model;
 mod rules;
+mod scans;
 mod strategies;

@@ -34,7 +34,7 @@ pub(crate) trait Caller {
     fn select(&mut self, database: Database);
 
     /// Returns the number of keys in the selected database.
-    fn count_keys(&mut self) -> Result<u64, RespError>;
+    fn count_keys(&mut self) -> Result<u64, Self::Error>;
 
     /// Publishes a message of `bytes` bytes once the caller's writes are visible.
     fn publish(&mut self, message: Published, bytes: usize) -> Result<(), Self::Error>;

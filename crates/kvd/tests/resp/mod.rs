@@ -1,5 +1,6 @@
 //! End-to-end tests of the Redis protocol, which call a real server over raw sockets.
 
+mod atomic_scans;
 mod blocking;
 mod client_filters;
 mod collections;

@@ -26,6 +26,10 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
+    pub(super) fn key_count(&self) -> u64 {
+        self.keys
+    }
+
     fn totals(self) -> Totals {
         let Sizes {
             keys,
@@ -135,7 +139,7 @@ impl SequencerGuard<'_> {
     }
 
     pub(crate) fn key_count(&self, database: Database) -> u64 {
-        self.state.databases[database.index()].totals().keys
+        self.state.databases[database.index()].key_count()
     }
 
     pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {

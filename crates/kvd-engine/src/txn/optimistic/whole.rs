@@ -1,5 +1,5 @@
-//! Database-wide operations in an optimistic transaction: list, count, clear and swap. Lists and counts are not
-//! validated at commit. Clears and swaps write every key, and conflict with any other commit to their databases.
+//! Database-wide operations in an optimistic transaction: list, count, clear and swap. If the transaction writes, it conflicts
+//! with any other commit to the databases that these operations have used. Clears and swaps write every key.
 
 use kvd_types::{
     Cursor, Database, Databases, Deferral, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply,
@@ -44,6 +44,9 @@ impl OptimisticTxn {
     /// Fails like [`View::list`](crate::View::list). Requires long scope: see [`OptimisticTxn::check_long`].
     pub fn list(&mut self, list: &List<'_>) -> Result<Page, Error> {
         let mut page = self.page_below(list)?;
+        self.scanned = self.scanned.with(list.prefix.database());
+        self.track_first_to_expire(&page.items);
+
         let mut items = Vec::with_capacity(page.items.len());
         for PageItem { key, entry } in page.items {
             let entry = if self.pending_write(&key).is_some() { self.read(&key)? } else { Some(entry) };
@@ -62,18 +65,37 @@ impl OptimisticTxn {
         Ok(page)
     }
 
-    /// Returns the number of keys in a database, taking pending writes into account.
-    pub fn size(&mut self, database: Database) -> u64 {
-        let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
+    /// Adds the listed key that expires first to the read set. A key expires without a commit, so the validation of its database
+    /// would not detect that.
+    fn track_first_to_expire(&mut self, items: &[PageItem]) {
+        let expiring = items.iter().filter_map(|item| Some((self.now.left_ms(item.entry.expiry?), item)));
+        let Some((ttl_ms, PageItem { key, entry })) = expiring.min_by_key(|(ttl_ms, _)| *ttl_ms) else { return };
+
+        if ttl_ms < self.listed_ttl_ms_min && self.keys.find(key).is_none() {
+            self.keys.add(key.clone(), Some(entry.clone()));
+            self.listed_ttl_ms_min = ttl_ms;
+        }
+    }
+
+    /// Returns whether the transaction has listed or counted the keys of a database.
+    pub fn has_scanned(&self) -> bool {
+        self.scanned != Databases::NONE
+    }
+
+    /// Returns the number of keys in a database, taking pending writes into account. Requires long scope.
+    pub fn size(&mut self, database: Database) -> Result<u64, Abort> {
+        self.check_long()?;
+        self.scanned = self.scanned.with(database);
+
         let tracked_keys = || self.keys.all().iter().filter(|tracked| tracked.key.database() == database);
         let is_alive = |tracked: &&TrackedKey| {
             self.keys.write_of(tracked).map_or(tracked.revision.is_some(), |write| write.is_alive(self.moment()))
         };
 
         let stored = tracked_keys().filter(|tracked| tracked.revision.is_some()).count() as u64;
-        let untracked = sizes[database.index()].saturating_sub(stored);
+        let untracked = self.key_counts[database.index()].saturating_sub(stored);
         let alive = tracked_keys().filter(is_alive).count() as u64;
-        alive + if self.whole.contains(database) { 0 } else { untracked }
+        Ok(alive + if self.whole.contains(database) { 0 } else { untracked })
     }
 
     pub(super) fn clear(&mut self, databases: Databases) -> Result<Reply, Abort> {

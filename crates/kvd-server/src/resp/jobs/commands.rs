@@ -160,7 +160,9 @@ impl Context {
         let has_few_keys = self.transaction.used().nth(FEW_LANES).is_none();
         let lanes: Option<Lanes> =
             has_few_keys.then(|| self.transaction.used().map(|key| contention.lane_of(key)).collect());
+        let has_scanned = self.transaction.has_scanned();
         self.transaction.commit(validates_reads).map_err(|abort| match abort {
+            Abort::Conflict(None) if has_scanned => Stop::ScanOutdated,
             Abort::Conflict(Some(key)) => {
                 Stop::Contended(lanes.unwrap_or_else(|| Lanes::from([contention.lane_of(&key)])))
             }
@@ -473,8 +475,8 @@ impl Caller for JobCaller<'_> {
         self.context.client.database = database;
     }
 
-    fn count_keys(&mut self) -> Result<u64, RespError> {
-        Ok(self.context.transaction.size(self.context.client.database))
+    fn count_keys(&mut self) -> Result<u64, CallError> {
+        self.context.transaction.size(self.context.client.database).map_err(|abort| CallError::Stop(abort.into()))
     }
 
     fn publish(&mut self, message: Published, bytes: usize) -> Result<(), CallError> {

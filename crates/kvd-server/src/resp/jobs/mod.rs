@@ -197,6 +197,10 @@ impl Jobs {
                         _ => priority.release(),
                     }
                 }
+                Err(Stop::ScanOutdated) => {
+                    long_conflicts = LONG_CONFLICTS_MAX;
+                    priority.release();
+                }
                 Err(Stop::Contended(lanes)) => Box::pin(priority.raise(contention, lanes, duration, end)).await,
                 Err(Stop::Abort(Abort::Deferred(Deferral::Wait))) if scope == Scope::Brief => {
                     deadline = None;

@@ -78,6 +78,8 @@ pub(crate) enum Stop {
     Abort(Abort),
     /// A key of a long run has changed. Contains the lanes that the next run should hold.
     Contended(Lanes),
+    /// A database that the run has scanned or counted has changed. No lane can prevent that, so only a last attempt helps.
+    ScanOutdated,
     /// The run timed out or was cancelled.
     Time,
     /// A script has run out of Lua memory. Contains the memory for the next run.
@@ -90,7 +92,7 @@ pub(crate) enum Stop {
 
 impl Stop {
     pub(crate) fn is_conflict(&self) -> bool {
-        matches!(self, Stop::Contended(_) | Stop::Abort(Abort::Conflict(_)))
+        matches!(self, Stop::Contended(_) | Stop::ScanOutdated | Stop::Abort(Abort::Conflict(_)))
     }
 }
 
