@@ -15,6 +15,10 @@ use super::response::{Response, ResponseBuilder};
 /// The first line of a token listing from a member that could not reach a quorum.
 pub const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
 
+/// The start of a line in a token listing that records a revocation. The token's name follows, and then a space and the first
+/// digits of its `sha256`, if the cluster knows them.
+pub const REVOKED: &str = "# revoked ";
+
 /// Unverified credentials sent by a client.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientCredentials {

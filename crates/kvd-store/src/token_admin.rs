@@ -17,7 +17,7 @@ use crate::auth::authenticate::Auth;
 use crate::auth::authorize::Principal;
 use crate::auth::tokens::copy::stale_file_warning;
 use crate::auth::tokens::file::{parse_tokens, to_text};
-use crate::auth::tokens::replicated::{created, revoked};
+use crate::auth::tokens::replicated::{created, revocation_lines, revoked, was_revoked};
 use crate::auth::tokens::{Token, Tokens};
 use crate::error::StoreError;
 use crate::replicated::member::Member;
@@ -30,12 +30,13 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a member checks whether its tokens have changed.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
-/// Returns the tokens in effect, in the format of tokens.toml. If this member cannot confirm that it knows the latest changes,
-/// the text starts with a comment that says so.
+/// Returns the tokens in effect, in the format of tokens.toml, followed by a comment for each recorded revocation. If this
+/// member cannot confirm that it knows the latest changes, the text starts with a comment that says so.
 pub fn list_tokens<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<'a, String> {
     Box::pin(async move {
         let is_confirmed = timeout(SYNC_TIMEOUT, store.sync()).await.is_ok();
-        let text = to_text(auth.current().tokens.iter().flat_map(Tokens::all));
+        let mut text = to_text(auth.current().tokens.iter().flat_map(Tokens::all));
+        text += &auth.read_replicated(revocation_lines);
         if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
     })
 }
@@ -78,8 +79,8 @@ pub fn check_token_file<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<
     })
 }
 
-/// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
-/// server is standalone, or there is no leader. Each token gets an audit line.
+/// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, an
+/// imported token has been revoked, the server is standalone, or there is no leader. Each token gets an audit line.
 pub fn create_tokens<'a>(
     store: &'a Store,
     auth: &'a Auth,
@@ -101,6 +102,14 @@ pub fn create_tokens<'a>(
         }
         if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {
             return Err(StoreError::BadTokens(format!("a token named {} already exists", token.name)));
+        }
+        // An import adds all users of a file, so repeating it must not undo a revocation.
+        let is_revoked =
+            |token: &&Token| token.is_imported && auth.read_replicated(|entries| was_revoked(token, entries));
+        if let Some(Token { name, .. }) = tokens.iter().find(is_revoked) {
+            return Err(StoreError::BadTokens(format!(
+                "the token {name} has been revoked: remove its user from the import, or give the user another password"
+            )));
         }
 
         change(store, member, created(&tokens)).await
@@ -126,16 +135,17 @@ pub fn revoke_token<'a>(store: &'a Store, auth: &'a Auth, name: &'a str) -> Loca
         let named = |token: &Token| token.name == name;
         let tokens = || authenticator.tokens.iter().flat_map(Tokens::all);
 
-        if !tokens().any(named) {
+        let Some(token) = tokens().find(|token| named(token)) else {
             return Err(StoreError::BadTokens(format!("there is no token named {name}")));
-        }
+        };
         if tokens().all(named) {
             return Err(StoreError::BadTokens(format!(
                 "cannot revoke {name}: it is the only token, so no client could authenticate"
             )));
         }
 
-        change(store, member, revoked(name)).await
+        let changes = auth.read_replicated(|entries| revoked(token, entries));
+        change(store, member, changes).await
     })
 }
 

@@ -73,8 +73,8 @@ pub(crate) enum BackupCommand {
 /// The store can have any mode and any number of partitions. It must be empty, unless you pass --replace. Stop its clients
 /// first, because they could otherwise see and change a partly restored store.
 ///
-/// A cluster gets the tokens of the backup, including any that were revoked since. Your own token and the token `admin` are
-/// not changed. A standalone server reads its tokens from a file, so use --tokens-file for it.
+/// The store that was backed up keeps its current tokens. Another cluster gets the tokens of the backup, except for those that
+/// it has revoked. Your own token and the token `admin` are not changed. Another standalone server needs --tokens-file.
 ///
 /// With --prefix, only the keys with that prefix are checked, deleted and restored, in the database that --db selects or in
 /// `all`. The other keys and the tokens do not change, and the store stays open to its clients.

@@ -1,4 +1,4 @@
-//! Tests that a backup has the tokens, and that a restore brings them back.
+//! Tests that a backup has the tokens, and that a restore brings them back unless the store has revoked them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -39,6 +39,91 @@ fn team<const N: usize>(names: [&str; N]) -> Team<N> {
     Team::new(names, &["--read"])
 }
 
+/// Runs `kvd token` for a running server, and returns its standard output.
+#[track_caller]
+fn kvd_token(server: &Server, line: &str) -> String {
+    let mut command = Launch::default().command("kvd");
+    command.arg("token").args(line.split(' ')).arg("--data-dir").arg(server.data_dir());
+
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    str::from_utf8(&output.stdout).unwrap().trim().to_owned()
+}
+
+/// Revokes the tokens `gone` and `rotated`, and returns an operator with a new token that is also named `rotated`.
+fn revoke_and_rotate(server: &Server) -> Operator {
+    kvd_token(server, "revoke gone");
+    kvd_token(server, "revoke rotated");
+
+    let mut successor = Operator::new();
+    successor.set("KVD_TOKEN", &kvd_token(server, "create rotated --read"));
+    successor
+}
+
+const LEFT_OUT: &str = "the store has revoked or changed them: gone, rotated\n";
+
+const NAMES: [&str; 4] = ["ops", "kept", "gone", "rotated"];
+
+fn revocations_survive_a_restore(server: &Server, [ops, kept, gone, rotated]: [Operator; 4]) {
+    let url = server.url();
+    ops.ok(&url, "set a=1");
+    ops.ok(&url, "backup create saved");
+    let successor = revoke_and_rotate(server);
+
+    ops.fails(&url, "backup restore saved --replace --yes", 0, LEFT_OUT);
+    for valid in [&kept, &successor] {
+        assert_eq!(valid.ok(&url, "get a"), "1");
+    }
+    for revoked in [&gone, &rotated] {
+        revoked.fails(&url, "get a", 6, "token");
+    }
+
+    ops.fails(&url, "backup restore saved --replace --yes --tokens-file restored.toml", 0, LEFT_OUT);
+    let file: toml::Table = fs::read_to_string(ops.path("restored.toml")).unwrap().parse().unwrap();
+    assert_eq!(Vec::from_iter(file["token"].as_table().unwrap().keys()), ["kept", "ops"]);
+}
+
+#[test]
+fn revocations_survive_a_restore_into_the_same_standalone_server() {
+    let Team { setting, members } = team(NAMES);
+    revocations_survive_a_restore(&Server::start_with(&[&setting]), members);
+}
+
+#[test]
+fn revocations_survive_a_restore_into_the_same_cluster() {
+    let Team { setting, members } = team(NAMES);
+    revocations_survive_a_restore(&Nodes::unpartitioned_with(2, &[&setting])[1], members);
+}
+
+#[test]
+fn revocations_survive_a_restore_into_the_same_partitioned_store() {
+    let Team { setting, members } = team(NAMES);
+    revocations_survive_a_restore(&Nodes::start_with(2, 1, &[&setting])[0], members);
+}
+
+#[test]
+fn revocations_survive_a_cutover_and_the_restore_of_another_stores_backup() {
+    let Team { setting, members: [ops, gone, rotated] } = team(["ops", "gone", "rotated"]);
+    fs::copy(ops.path("tokens.toml"), ops.path("source.toml")).unwrap();
+    let source = Server::start_with(&[&format!("--set=security.tokens={}", ops.path("source.toml").display())]);
+    ops.ok(&source.url(), "set a=1");
+    ops.ok(&source.url(), "backup create saved");
+
+    let nodes = Nodes::unpartitioned_with(1, &[&setting]);
+    let url = nodes[0].url();
+    let successor = revoke_and_rotate(&nodes[0]);
+    let assert_revoked = || {
+        assert_eq!(successor.ok(&url, "get a"), "1");
+        gone.fails(&url, "get a", 6, "token");
+        rotated.fails(&url, "get a", 6, "token");
+    };
+
+    ops.mirror(&format!("cutover --from {} --to {url}", source.url()), 0, LEFT_OUT);
+    assert_revoked();
+    ops.fails(&url, "backup restore saved --replace --yes", 0, LEFT_OUT);
+    assert_revoked();
+}
+
 #[test]
 fn cluster_gets_the_tokens_of_the_backup_and_keeps_the_callers() {
     let Team { setting, members: [old_ops, old_app] } = team(["ops", "app"]);
@@ -55,7 +140,7 @@ fn cluster_gets_the_tokens_of_the_backup_and_keeps_the_callers() {
     for nodes in [Nodes::unpartitioned_with(1, &[&setting]), Nodes::start_with(2, 1, &[&setting])] {
         let url = nodes[0].url();
         rescue.fails(&url, &restore, 2, "the current tokens app, extra");
-        rescue.fails(&url, &format!("{restore} --yes"), 0, "even if they were revoked: app, ops");
+        rescue.fails(&url, &format!("{restore} --yes"), 0, "these tokens become valid: app, ops");
 
         for valid in [&rescue, &old_ops, &old_app] {
             assert_eq!(valid.ok(&url, "get a"), "1");

@@ -18,6 +18,8 @@ pub type ReplicatedEntries = BTreeMap<String, Option<String>>;
 pub enum EntryKind<'a> {
     /// The definition of the token with this name.
     Token(&'a str),
+    /// The fingerprints of the revoked tokens that had this name. They remain if another token gets the name.
+    Revocations(&'a str),
     /// The value that CONFIG SET gave to the setting with this name.
     Setting(&'a str),
     /// The zone of the member with this peer address.
@@ -32,6 +34,7 @@ impl EntryKind<'_> {
     pub(crate) fn name(self) -> String {
         match self {
             EntryKind::Token(name) => name.to_owned(),
+            EntryKind::Revocations(name) => format!("revoked:{name}"),
             EntryKind::Setting(name) => format!("setting:{name}"),
             EntryKind::Zone(address) => format!("zone:{address}"),
             EntryKind::ClientAddresses(address) => format!("addresses:{address}"),
@@ -58,7 +61,9 @@ impl EntryKind<'_> {
         match self {
             EntryKind::Token(_) => Some(text.into()),
             EntryKind::Setting(_) => Some(text.trim_start_matches(COMMENT).into()),
-            EntryKind::Zone(_) | EntryKind::Libraries => text.strip_prefix(COMMENT).map(Cow::from),
+            EntryKind::Revocations(_) | EntryKind::Zone(_) | EntryKind::Libraries => {
+                text.strip_prefix(COMMENT).map(Cow::from)
+            }
             EntryKind::ClientAddresses(_) => {
                 text.split_inclusive('\n').map(|line| line.strip_prefix(COMMENT)).collect()
             }
@@ -92,6 +97,7 @@ mod tests {
     fn encoded_entries_never_change() {
         for (kind, value, name, text) in [
             (EntryKind::Token("app"), "[token.app]\nadmin = true\n", "app", "[token.app]\nadmin = true\n"),
+            (EntryKind::Revocations("app"), "0a:1b 2c:3d", "revoked:app", "#0a:1b 2c:3d"),
             (EntryKind::Setting("memory.max"), "2gb", "setting:memory.max", "#2gb"),
             (EntryKind::Setting("resp.notify"), "", "setting:resp.notify", "#"),
             (EntryKind::Zone("a:1"), "east", "zone:a:1", "#east"),

@@ -89,6 +89,11 @@ impl Auth {
         self.replace(&self.current(), &replicated);
     }
 
+    /// Calls `see` with the cluster's replicated entries. A standalone server has none.
+    pub(crate) fn read_replicated<R>(&self, see: impl FnOnce(&ReplicatedEntries) -> R) -> R {
+        see(&locked(&self.replicated))
+    }
+
     fn replace(&self, base: &Authenticator, replicated: &ReplicatedEntries) {
         let previous = self.current();
         let tokens = base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated));

@@ -14,7 +14,7 @@ use kvd_rest::copies::{RESTORE_KEY, RESTORE_WRITER_PREFIX};
 use kvd_types::Databases;
 
 use super::catalog::{self, CHOOSE};
-use super::tokens::{Changes, Tokens};
+use super::tokens::{self, Changes, Tokens, Transfer};
 use super::{advised, capacity, report};
 use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
@@ -163,11 +163,9 @@ fn prepare(
     }
     require_clearing(client, arguments)?;
 
-    let tokens = if arguments.no_tokens { None } else { manifest.origin.tokens.clone().map(Tokens::parse) };
-    let invalid = || Failure::new(Exit::BadFile, anyhow!("the tokens in backup {} are invalid", manifest.id));
-    let tokens = tokens.map(|tokens| tokens.ok_or_else(invalid)).transpose()?;
-    let changes = match (&tokens, &arguments.tokens_file) {
-        (Some(tokens), None) => Changes::plan(client, tokens, caller.name.as_deref())?,
+    let transfer = if arguments.no_tokens { None } else { token_transfer(client, manifest)? };
+    let changes = match (&transfer, &arguments.tokens_file) {
+        (Some(transfer), None) => transfer.plan(client, caller.name.as_deref())?,
         (None, Some(_)) => return Err(Failure::usage("the backup has no tokens").hint("omit --tokens-file")),
         _ => Changes::default(),
     };
@@ -189,9 +187,12 @@ fn prepare(
             "memory.policy is {policy}, so the store loses keys if the backup does not fit into memory.max"
         ))?;
     }
+    if let Some(transfer) = &transfer {
+        transfer.warn_of_revoked(output)?;
+    }
     if !changes.create.is_empty() {
         let names: Vec<&str> = changes.create.keys().map(String::as_str).collect();
-        output.warn(format_args!("these tokens become valid, even if they were revoked: {}", names.join(", ")))?;
+        output.warn(format_args!("these tokens become valid: {}", names.join(", ")))?;
     }
 
     let limit_bytes = if arguments.no_memory_check { None } else { limits.memory_bytes_max };
@@ -213,7 +214,7 @@ fn prepare(
         return Ok(None);
     }
 
-    if let Some((tokens, path)) = tokens.zip(arguments.tokens_file.as_ref()) {
+    if let Some((Transfer { wanted: tokens, .. }, path)) = transfer.zip(arguments.tokens_file.as_ref()) {
         if path.as_os_str() == "-" {
             output.out.write_all(tokens.toml.as_bytes())?;
             output.out.flush()?;
@@ -225,6 +226,16 @@ fn prepare(
         output.note(format_args!("saved the tokens in {}; to use them, {advice}", path.display()))?;
     }
     Ok(Some(changes))
+}
+
+/// Compares the backup's tokens with those of the store. Returns `None` if the backup has no tokens.
+fn token_transfer(client: &Client, manifest: &Manifest) -> Result<Option<Transfer>, Failure> {
+    let Some(toml) = manifest.origin.tokens.clone() else { return Ok(None) };
+    let invalid = || Failure::new(Exit::BadFile, anyhow!("the tokens in backup {} are invalid", manifest.id));
+    let saved = Tokens::parse(toml).ok_or_else(invalid)?;
+
+    let is_same_store = client.info()?.epoch == manifest.origin.store;
+    Ok(Some(Transfer::new(tokens::current(client)?, saved, is_same_store)))
 }
 
 /// Fails if the restore would delete keys with a token that may not.

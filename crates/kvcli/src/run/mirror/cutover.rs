@@ -26,7 +26,8 @@ use crate::flags::{Cutover, Global};
 use crate::render::Output;
 use crate::run::Connection;
 use crate::run::access::describe;
-use crate::run::backup::{advised, tokens};
+use crate::run::backup::advised;
+use crate::run::backup::tokens::{self, Changes, Transfer};
 
 /// The source is closed once the mirror catches up within a time limit. This is its initial value.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
@@ -85,7 +86,7 @@ pub(super) fn cutover(
         _ => {
             executor.run(require_closable(&source, &reason))?;
             // Fail before anything has changed if the target cannot accept the tokens.
-            token_changes(&from, &to, arguments)?;
+            plan_tokens(&from, &to, arguments)?;
             let finishing = finish(&source, &mut target, &reason, &mut closed_at, output);
             let finished = executor.run(finishing);
             finished.map_err(
@@ -94,7 +95,7 @@ pub(super) fn cutover(
         }
     }
 
-    let copied = token_changes(&from, &to, arguments).and_then(|changes| changes.apply(&to));
+    let copied = copy_tokens(&from, &to, arguments, output);
     copied.and_then(|()| executor.run(open(target.client()))).map_err(|failure| {
         advised(failure, "the source is read-only, and the target has all its keys: repeat the command")
     })?;
@@ -190,17 +191,33 @@ async fn finish(
     }
 }
 
-fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Result<tokens::Changes, Failure> {
-    let wanted = (!arguments.no_tokens).then(|| tokens::current(from)).transpose()?;
-    let Some(wanted) = wanted.filter(|wanted| !wanted.by_name.is_empty()) else {
-        return Ok(tokens::Changes::default());
-    };
-    let changes = tokens::Changes::plan(to, &wanted, to.whoami()?.name.as_deref());
-    changes.map_err(|failure| match failure.exit {
+/// Returns `None` if there are no tokens to copy.
+fn plan_tokens(
+    from: &Connection,
+    to: &Connection,
+    arguments: &Cutover,
+) -> Result<Option<(Transfer, Changes)>, Failure> {
+    let offered = (!arguments.no_tokens).then(|| tokens::current(from)).transpose()?;
+    let Some(offered) = offered.filter(|offered| !offered.by_name.is_empty()) else { return Ok(None) };
+
+    let transfer = Transfer::new(tokens::current(to)?, offered, false);
+    let changes = transfer.plan(to, to.whoami()?.name.as_deref()).map_err(|failure| match failure.exit {
         Exit::Usage => Failure::usage("the source's tokens can be copied only to a cluster that requires tokens")
             .hint("give the target the source's token file, or add --no-tokens"),
         _ => failure,
-    })
+    })?;
+    Ok(Some((transfer, changes)))
+}
+
+fn copy_tokens(from: &Connection, to: &Connection, arguments: &Cutover, output: &mut Output) -> Result<(), Failure> {
+    let Some((transfer, changes)) = plan_tokens(from, to, arguments)? else { return Ok(()) };
+
+    transfer.warn_of_revoked(output)?;
+    if !changes.revoke.is_empty() {
+        output
+            .warn(format_args!("revoking the target's tokens that the source lacks: {}", changes.revoke.join(", ")))?;
+    }
+    changes.apply(to)
 }
 
 async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut Output) -> Result<(), Failure> {

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, Server};
 
-use super::{GUESSES_MAX, Setup, assert_limited, exchange, resp_accepts, rest_status, succeeded};
+use super::{
+    GUESSES_MAX, Setup, WRONG_PASSWORD, assert_limited, exchange, resp_accepts, rest_status, stderr, succeeded,
+};
 
 const USERS: &str = "requirepass s3cret\nuser worker on >s3cret-worker ~jobs:* +@all\n";
 
@@ -79,4 +81,22 @@ fn an_import_reaches_all_nodes_of_a_partitioned_store() {
     succeeded(&setup.token(&["create", "ops", "--admin"]));
     let nodes = Nodes::start_with(2, 2, &[&setup.config_flag()]);
     import_and_guess(&setup, &nodes);
+}
+
+#[test]
+fn a_repeated_import_does_not_undo_a_revocation() {
+    let setup = Setup::new();
+    succeeded(&setup.token(&["create", "ops", "--admin"]));
+    let nodes = Nodes::unpartitioned_with(1, &[&setup.config_flag()]);
+    let node = &nodes[0];
+    succeeded(&setup.import_into(node, USERS));
+    succeeded(&setup.command(&node.data_dir(), &["revoke", "worker"]).output().unwrap());
+
+    let repeated = setup.import_into(node, USERS);
+    assert!(!repeated.status.success() && stderr(&repeated).contains("worker has been revoked"), "{repeated:?}");
+    assert_eq!(exchange(1, node.resp_address(), "AUTH worker s3cret-worker\r\n", 1), [format!("-{WRONG_PASSWORD}")]);
+
+    // Revoking a token and importing it again is the way to change its permissions.
+    succeeded(&setup.import_into(node, &USERS.replace("~jobs:*", "~jobs:* ~logs:*")));
+    write_as_worker(1, node);
 }
