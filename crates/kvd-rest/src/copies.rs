@@ -15,6 +15,9 @@ pub const RESTORE_KEY: &str = "__kvd_restore__";
 /// The key in database 0 of a mirror's target that holds the mirror's state.
 pub const MIRROR_KEY: &str = "__kvd_mirror__";
 
+/// The words with which a source refuses a position whose commit it has lost. A mirror stops at them.
+pub const OTHER_HISTORY: &str = "is from another history of this store";
+
 /// The fields that identify a mirror's state.
 #[derive(Deserialize)]
 struct MirrorState {

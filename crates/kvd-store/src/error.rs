@@ -2,6 +2,7 @@
 
 pub(crate) mod render;
 
+use kvd_rest::copies::OTHER_HISTORY;
 use kvd_types::{Database, Error, Key, LimitExceeded, Revision};
 
 use self::render::RemoteError;
@@ -86,7 +87,7 @@ impl StoreError {
     /// Returns the error for a watch that resumes after a revision from another history.
     pub(crate) fn forked(revision: Revision) -> StoreError {
         StoreError::CommitsNotKept(format!(
-            "revision {revision} is from another history of this store, whose files have been replaced by an older copy"
+            "revision {revision} {OTHER_HISTORY}, which has lost commits in a crash or was replaced by an older copy"
         ))
     }
 

@@ -53,7 +53,7 @@ pub(crate) enum MirrorCommand {
         /// The target; separate cluster members with commas
         #[arg(long, value_name = "URL")]
         to: String,
-        /// Follow a Redis source although it may have lost writes, and replace or delete the target's keys to match it
+        /// Follow the source although it may have lost writes, and replace or delete the target's keys to match it
         #[arg(long)]
         accept_loss: bool,
         #[command(flatten)]
@@ -114,7 +114,7 @@ pub(crate) struct Cutover {
     /// Leave the settings of a Redis source unchanged, because you have stopped all of its writers
     #[arg(long, conflicts_with_all = ["abort", "force"])]
     pub(crate) source_stopped: bool,
-    /// Cut over from a Redis source although it may have lost writes, and replace or delete the target's keys to match it
+    /// Cut over although the source may have lost writes, and replace or delete the target's keys to match it
     #[arg(long, conflicts_with_all = ["abort", "force"])]
     pub(crate) accept_loss: bool,
     /// Set the longest time for which a Redis source refuses writes before the cut-over gives up [default: 2s]

@@ -89,7 +89,7 @@ pub(super) async fn run(
                 watch.event_id.0[index] = position(Revision(reached));
                 poll(&watch, index, &mut polls);
             }
-            Ok(Some(Ok((index, (Ok(Polled::Gone(oldest)), _))))) => {
+            Ok(Some(Ok((index, (Ok(Polled::Gone(oldest, _)), _))))) => {
                 let revision = std::mem::replace(&mut watch.event_id.0[index], Revision(oldest - 1).into()).revision;
                 let lagged = WatchLagged { revision, oldest: Revision(oldest) };
                 write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.event_id, &mut frame);

@@ -163,7 +163,7 @@ impl Backend {
         }
 
         let access_file = AccessFile::load(&config.data_dir, &engine)?;
-        let loaded_timelines = timeline_file::load(&config.data_dir, &engine);
+        let loaded_timelines = timeline_file::load(&config.data_dir, &engine, report.last);
         let libraries = Arc::new(Libraries::open(&config.data_dir)?);
         let storage = Storage::new(config, engine, clock, buffers.clone());
         let storage = Storage { written_ms: report.now_ms, access_file, libraries, ..storage };

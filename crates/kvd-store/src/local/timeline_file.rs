@@ -1,7 +1,7 @@
-//! Keeps the timeline of a standalone server's last commit across restarts.
+//! Keeps the timelines of a standalone server across restarts.
 //!
-//! A watch can resume at the revision where the server has stopped. Without the file, the server could not check that the watch
-//! has seen the same commit under that number. The file is not fsynced: if it is out of date, watches start again.
+//! Without the file, the server could not check that a watch or a mirror has seen the same commits under their revisions. The
+//! file is not fsynced: if it is out of date, their positions count as being from another history.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -11,18 +11,23 @@ use kvd_types::Revision;
 
 use crate::data_dir::TIMELINES_FILE;
 
-/// Adds the stored timelines to an engine that has just been loaded.
-pub(crate) fn load(dir: &Path, engine: &Engine) -> io::Result<()> {
+/// Adds the stored timelines to an engine that has just been loaded. `recovered` is the last revision in its files.
+pub(crate) fn load(dir: &Path, engine: &Engine, recovered: Revision) -> io::Result<()> {
     let text = match std::fs::read_to_string(dir.join(TIMELINES_FILE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         read => read?,
     };
 
     for (after, id) in text.lines().map_while(parse_line) {
         // A later timeline belongs to files that have been replaced.
-        if after <= engine.revision() {
+        if after <= recovered {
             engine.begin_timeline(after, id);
         }
+    }
+
+    // The revisions that were skipped after a crash get their own timeline, because lost commits may have had some of them.
+    if recovered < engine.revision() {
+        engine.begin_timeline(recovered, fastrand::u32(..));
     }
     Ok(())
 }
@@ -32,9 +37,9 @@ fn parse_line(line: &str) -> Option<(Revision, u32)> {
     Some((Revision(after.parse().ok()?), u32::from_str_radix(id, 16).ok()?))
 }
 
-/// Stores the timeline of the last commit, and all later ones.
+/// Stores all timelines that the engine remembers.
 pub(crate) fn save(dir: &Path, engine: &Engine) -> io::Result<()> {
-    let timelines = engine.timelines_from(engine.revision());
+    let timelines = engine.timelines_from(Revision(0));
     let text: String = timelines.0.iter().map(|(after, id)| format!("{after} {id:08x}\n")).collect();
 
     let path = dir.join(TIMELINES_FILE);

@@ -76,9 +76,9 @@ pub enum Polled {
     /// The events, each with its revision but without an event ID, the last revision that was examined, and the timelines.
     #[n(0)]
     Events(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
-    /// The next commit is no longer retained. Contains the oldest revision that is.
+    /// The next commit is no longer retained. Contains the oldest revision that is, and the timelines.
     #[n(1)]
-    Gone(#[n(0)] u64),
+    Gone(#[n(0)] u64, #[n(1)] Option<Vec<(u64, u32)>>),
     /// Change records and the new position, in response to `as_import`. An older node ignores that field, and sends `Events`.
     #[n(2)]
     Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
@@ -125,7 +125,7 @@ impl Handler for Commits {
         loop {
             let commits = match next_commits(&replica, after, until).await {
                 NextCommits::Commits(commits) => commits,
-                NextCommits::Gone(oldest) if after.0 == self.after => return Some(Polled::Gone(oldest.0)),
+                NextCommits::Gone(oldest) if after.0 == self.after => return Some(self.gone(replica.engine(), oldest)),
                 // The next poll reports the missing commits.
                 NextCommits::Gone(_) => Vec::new(),
                 NextCommits::Behind | NextCommits::Closed => return None,
@@ -155,7 +155,7 @@ impl Handler for Commits {
                     // If this poll has passed other commits, the next poll reports the missing string.
                     let is_first = after.0 == self.after;
                     return Some(if is_first {
-                        Polled::Gone(engine.resume_after_missing(revision).0)
+                        self.gone(engine, engine.resume_after_missing(revision))
                     } else {
                         self.response(replica.engine(), events, after)
                     });
@@ -209,11 +209,19 @@ pub(crate) async fn next_commits(replica: &Replica, after: Revision, until: Inst
 
 impl Commits {
     fn response(&self, engine: &Engine, events: Vec<(u64, ByteVec)>, after: Revision) -> Polled {
-        let timelines = self.timelines.map(|_| engine.timelines_from(Revision(self.after)).0);
+        let timelines = self.requested_timelines(engine);
         match self.as_import {
             Some(_) => Polled::Records(events, after.0, timelines),
             None => Polled::Events(events, after.0, timelines),
         }
+    }
+
+    fn gone(&self, engine: &Engine, oldest: Revision) -> Polled {
+        Polled::Gone(oldest.0, self.requested_timelines(engine))
+    }
+
+    fn requested_timelines(&self, engine: &Engine) -> Option<Vec<(u64, u32)>> {
+        self.timelines.map(|_| engine.timelines_from(Revision(self.after)).0)
     }
 
     /// Converts `Records` to `Events`. Fails if an older node has omitted the other databases.
@@ -316,7 +324,15 @@ impl MergedWatch {
             let seen = seen.as_ref().map(|seen: &EventId| seen.0[index]);
             start_of(store, Commits { partition, ..request.clone() }, seen, reports_gaps)
         };
-        let event_id = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
+        let starts = try_join_all(partitions.clone().enumerate().map(start)).await?;
+
+        // A fork of any partition has failed the watch by now, so a gap in another partition cannot hide it.
+        let mut event_id = EventId(Vec::with_capacity(starts.len()));
+        for (partition, start) in partitions.clone().zip(starts) {
+            event_id
+                .0
+                .push(start.map_err(|gone| StoreError::CommitsNotKept(gone.to_string()).in_partition(partition))?);
+        }
         Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, event_id })
     }
 
@@ -362,53 +378,55 @@ fn start_of(
     request: Commits,
     seen: Option<WatchPosition>,
     reports_gaps: bool,
-) -> LocalBoxFuture<'_, Result<WatchPosition, StoreError>> {
+) -> LocalBoxFuture<'_, Result<Result<WatchPosition, NotRetained>, StoreError>> {
     Box::pin(async move {
         let partition = request.partition;
         let newest = Revision(store.call(partition, &Newest).await?);
         let revision = seen.map_or(newest, |seen| seen.revision.max(FIRST_COMMIT));
         let seen_timeline = seen.and_then(|seen| seen.timeline);
-        let gone = |oldest| {
-            let gone = NotRetained { wanted: Revision(revision.0.saturating_add(1)), oldest, newest };
-            StoreError::CommitsNotKept(gone.to_string()).in_partition(partition)
-        };
+        let gone = |oldest| NotRetained { wanted: Revision(revision.0.saturating_add(1)), oldest, newest };
 
         if revision > newest {
-            return Err(gone(newest));
+            return Ok(Err(gone(newest)));
         }
         if revision == newest && request.timelines.is_none() && seen_timeline.is_none() {
-            return Ok(revision.into());
+            return Ok(Ok(revision.into()));
         }
 
         let polled =
             poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
-        let timelines = match polled {
-            Polled::Events(.., timelines) | Polled::Records(.., timelines) => Timelines(timelines.unwrap_or_default()),
+        let (oldest, timelines) = match polled {
+            Polled::Events(.., timelines) | Polled::Records(.., timelines) => (None, timelines),
             // The watch's first poll finds the same gap, and reports it.
-            Polled::Gone(_) if reports_gaps => Timelines::default(),
-            Polled::Gone(oldest) => return Err(gone(Revision(oldest))),
+            Polled::Gone(..) if reports_gaps => (None, None),
+            Polled::Gone(oldest, timelines) => (Some(Revision(oldest)), timelines),
         };
+
+        let timelines = Timelines(timelines.unwrap_or_default());
         if seen_timeline.is_some_and(|id| timelines.has_forked(revision, id)) {
             return Err(StoreError::forked(revision).in_partition(partition));
         }
-        Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) })
+        if let Some(oldest) = oldest {
+            return Ok(Err(gone(oldest)));
+        }
+        Ok(Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) }))
     })
 }
 
 /// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied replica
 /// has no earlier commits.
 async fn poll_replicas(store: &Rc<Partitioned>, request: &Commits) -> Result<Polled, StoreError> {
-    let mut oldest = match store.try_call(request.partition, request).await? {
-        Polled::Gone(oldest) => oldest,
+    let (mut oldest, timelines) = match store.try_call(request.partition, request).await? {
+        Polled::Gone(oldest, timelines) => (oldest, timelines),
         events => return request.checked(events),
     };
 
     let request = Commits { waits: false, ..request.clone() };
     for (_, polled) in store.call_all_nodes(&request, async |at| request.run(at).await).await {
         match polled {
-            Polled::Gone(node_oldest) => oldest = oldest.min(node_oldest),
+            Polled::Gone(node_oldest, _) => oldest = oldest.min(node_oldest),
             events => return request.checked(events),
         }
     }
-    Ok(Polled::Gone(oldest))
+    Ok(Polled::Gone(oldest, timelines))
 }

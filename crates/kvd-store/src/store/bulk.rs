@@ -151,21 +151,24 @@ impl Store {
             return MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged);
         }
 
-        let started = match engine.watch(watch.from) {
-            Ok(started) => started,
-            Err(gone) if watch.reports_gaps && gone.wanted < gone.oldest => {
-                let revision = Revision(gone.wanted.0 - 1);
-                return Ok(Watching::Lagged(WatchLagged { revision, oldest: gone.oldest }));
-            }
-            Err(gone) => return Err(StoreError::CommitsNotKept(gone.to_string())),
-        };
+        let started = engine.watch(watch.from);
+        if let Err(gone) = &started
+            && watch.reports_gaps
+            && gone.wanted < gone.oldest
+        {
+            let revision = Revision(gone.wanted.0 - 1);
+            return Ok(Watching::Lagged(WatchLagged { revision, oldest: gone.oldest }));
+        }
+
+        // A fork is reported even if the commits are no longer retained, because a mirror continues only after a mere gap.
         if let (Some(from), Some(id)) = (watch.from, watch.resumed_timeline) {
             let seen = Revision(from.0 - 1);
-            if engine.timelines_from(seen).has_forked(seen, id) {
+            let is_future = started.as_ref().is_err_and(|gone| seen > gone.newest);
+            if !is_future && engine.timelines_from(seen).has_forked(seen, id) {
                 return Err(StoreError::forked(seen));
             }
         }
-        Ok(Watching::Local(started))
+        started.map(Watching::Local).map_err(|gone| StoreError::CommitsNotKept(gone.to_string()))
     }
 
     /// Starts an export of a consistent snapshot. Errors are detected here wherever possible, before the response starts.

@@ -49,8 +49,8 @@ pub(super) fn cutover(
     global: &Global,
     arguments: &Cutover,
 ) -> Result<(), Failure> {
-    if arguments.source_stopped || arguments.max_pause.is_some() || arguments.accept_loss {
-        return Err(Failure::usage("--source-stopped, --max-pause and --accept-loss apply only to a Redis source"));
+    if arguments.source_stopped || arguments.max_pause.is_some() {
+        return Err(Failure::usage("--source-stopped and --max-pause apply only to a Redis source"));
     }
 
     let to = connect(global, "--to", &arguments.to)?;
@@ -87,7 +87,7 @@ pub(super) fn cutover(
             executor.run(require_closable(&source, &reason))?;
             // Fail before anything has changed if the target cannot accept the tokens.
             plan_tokens(&from, &to, arguments)?;
-            let finishing = finish(&source, &mut target, &reason, &mut closed_at, output);
+            let finishing = finish(&source, &mut target, &reason, arguments.accept_loss, &mut closed_at, output);
             let finished = executor.run(finishing);
             finished.map_err(
                 |failure| if is_closed || closed_at.is_some() { advised(failure, UNFINISHED) } else { failure },
@@ -130,11 +130,12 @@ async fn require_closable(source: &Client, expected_reason: &str) -> Result<(), 
     Err(Stopped::conflict(&format!("the source is {}", describe(&mode)), advice))
 }
 
-/// Brings the target to the phase `Final`.
+/// Brings the target to the phase `Final`. `accepts_loss` applies only to the first session.
 async fn finish(
     source: &Client,
     target: &mut Target,
     reason: &str,
+    mut accepts_loss: bool,
     closed_at: &mut Option<Instant>,
     output: &mut Output,
 ) -> Result<(), Failure> {
@@ -142,7 +143,8 @@ async fn finish(
     let mut attempts = 0;
     loop {
         let attempt = async {
-            let mut session = Session::start(source, target, Phase::Cutover, output).await?;
+            let mut session = Session::start(source, target, Phase::Cutover, accepts_loss, output).await?;
+            accepts_loss = false;
             output.note("comparing all keys")?;
             let progress = key_progress(output, "compared", source.stats().await?.keys);
             let proof = Box::pin(Proof::start(source, &mut session, &progress)).await?;

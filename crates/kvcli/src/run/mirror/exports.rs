@@ -13,6 +13,7 @@ use kvd_client::{Client, ExportOptions, Format, Position, StatusCode};
 use super::Stopped;
 use super::comparison::{Comparison, DifferenceKind, expire_together, is_expiring};
 use super::copy::{Selection, copy};
+use super::history::require_no_loss;
 use super::records::{Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
 use super::target::{Claim, State, mirrors_another_store, read_state};
@@ -47,12 +48,21 @@ pub(super) async fn compare_while_following(
     Ok(comparison)
 }
 
-/// Gives keys of the target their values from the source. Fails if the target mirrors another store.
-pub(super) async fn repair(source: &Client, target: &Client, names: Vec<Name>) -> Result<(), Stopped> {
-    if let Some((state, _)) = read_state(target).await?
-        && state.source != source.info().await?.epoch
-    {
-        return Err(mirrors_another_store(&state));
+/// Gives keys of the target their values from the source. Fails if the target mirrors another store, or has writes that the
+/// source has lost.
+pub(super) async fn repair(
+    source: &Client,
+    target: &Client,
+    names: Vec<Name>,
+    accepts_loss: bool,
+) -> Result<(), Stopped> {
+    if let Some((state, _)) = read_state(target).await? {
+        if state.source != source.info().await?.epoch {
+            return Err(mirrors_another_store(&state));
+        }
+        if !accepts_loss {
+            require_no_loss(source, &state).await?;
+        }
     }
 
     let mut target = Claim::borrow(target).await?;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `session` | Copies the source and applies its changes, until the first error |
 //! | `copy` | Replaces keys in the target with those of an export |
+//! | `history` | Stops the mirror if a kvd source has lost writes |
 //! | `libraries` | Copies the function libraries |
 //! | `verify`, `comparison` | Compare two stores of any kind, and report the result |
 //! | `exports` | Compares and repairs two kvd stores |
@@ -17,6 +18,7 @@ mod comparison;
 mod copy;
 mod cutover;
 mod exports;
+mod history;
 mod libraries;
 mod proof;
 mod records;
@@ -77,10 +79,9 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
         }
         MirrorCommand::Run { from, to, accept_loss, tls } => match Address::parse(from, tls)? {
             Some(source) => executor.run(redis::follow(&source, target_at(to)?, *accept_loss, output)),
-            None if *accept_loss => Err(Failure::usage("--accept-loss applies only to a Redis source")),
             None => {
                 let source = async_client(&connect(global, "--from", from)?)?;
-                executor.run(follow(&source, target_at(to)?, output))
+                executor.run(follow(&source, target_at(to)?, *accept_loss, output))
             }
         },
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
@@ -266,15 +267,21 @@ async fn check_pair(source: &Client, target: &Client) -> Result<(), Failure> {
     }
 }
 
-/// Starts one session after another, until a cut-over or a permanent failure.
-async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Result<(), Failure> {
+/// Starts one session after another, until a cut-over or a permanent failure. `accepts_loss` applies only to the first session.
+async fn follow(
+    source: &Client,
+    mut target: Target,
+    mut accepts_loss: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
     if cutover::is_complete(source, target.client()).await? {
         return Ok(output.note("there is nothing to mirror, because the cut-over to this target is complete")?);
     }
     check_pair(source, target.client()).await?;
 
     repeat_sessions(&mut target, output, async |target, output, backoff| {
-        let mut session = Session::start(source, target, Phase::Running, output).await?;
+        let mut session = Session::start(source, target, Phase::Running, accepts_loss, output).await?;
+        accepts_loss = false;
         loop {
             session.step().await?;
             *backoff = Backoff::new();

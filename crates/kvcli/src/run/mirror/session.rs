@@ -9,10 +9,11 @@ use indicatif::ProgressBar;
 use kvd_client::{Client, ExportOptions, Format, ListOptions, ListValues, Position, StatusCode};
 
 use super::copy::{Selection, copy, staging_key};
+use super::history::{has_lost_writes, lost_writes, require_no_loss};
 use super::libraries::{self, Poll};
 use super::records::{Change, Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
-use super::target::{Claim, Phase, Target, absent, databases, evicts, require_no_eviction};
+use super::target::{Claim, Phase, Target, absent, databases, evicts, read_state, require_no_eviction};
 use super::{Stopped, now_ms, progress};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
@@ -96,15 +97,35 @@ impl Changed {
 }
 
 impl<'a> Session<'a> {
-    /// Claims the target, and copies all keys unless the source still has the changes after the stored position.
+    /// Claims the target, and copies all keys unless the source still has the changes after the stored position. Fails
+    /// if the source has lost writes, unless `accepts_loss` is set.
     pub(super) async fn start(
         source: &'a Client,
         target: &mut Target,
         phase: Phase,
+        accepts_loss: bool,
         output: &mut Output,
     ) -> Result<Session<'a>, Stopped> {
         let info = source.info().await?;
+        // The claim rejects another source, and a target whose cut-over is too far advanced.
+        let has_loss = match read_state(target.client()).await? {
+            Some((state, _)) if state.source == info.epoch && state.phase != Phase::Final => {
+                has_lost_writes(source, &state).await?
+            }
+            _ => false,
+        };
+        if has_loss && !accepts_loss {
+            return Err(lost_writes());
+        }
+
         let mut target = target.claim(Some(&info.epoch), phase).await?;
+        if has_loss {
+            output.warn(
+                "the source has lost writes, so all keys are copied again, and the target loses those writes too",
+            )?;
+            target.state.position = None;
+            target.state.received = None;
+        }
 
         if !copy_libraries(source, &target).await? {
             output.note("note: the source's token may not list functions, so function libraries are not copied")?;
@@ -178,6 +199,9 @@ impl<'a> Session<'a> {
             return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, anyhow!(CHANGES_LOST))));
         };
 
+        if let Some(position) = &batch.position {
+            self.target.state.received = Some(position.to_string());
+        }
         let plan = self.plan(&batch.text)?;
         self.apply(plan).await?;
         if let Some(position) = batch.position {
@@ -278,7 +302,7 @@ impl<'a> Session<'a> {
 
             let options = ExportOptions { prefix, format: Format::Json, ..ExportOptions::default() };
             let export = self.source.all_databases().export(options).await?;
-            require_same(self.source, &self.target).await?;
+            require_same_history(self.source, &self.target).await?;
 
             let copied_at = export.position().clone();
             let selection = Selection::Only(names.iter().cloned().collect());
@@ -352,11 +376,21 @@ async fn require_same(source: &Client, target: &Claim) -> Result<(), Stopped> {
     Err(Stopped::conflict("another store now answers at the source's address", advice))
 }
 
+/// Works like [`require_same`], but also fails if the source has lost writes. Call it before keys or libraries are replaced with
+/// anything other than the source's changes, because only their stream detects a loss by itself.
+async fn require_same_history(source: &Client, target: &Claim) -> Result<(), Stopped> {
+    require_same(source, target).await?;
+    require_no_loss(source, &target.state).await
+}
+
 /// Gives the target the source's function libraries. Returns `false` if the source refuses to list them.
 pub(super) async fn copy_libraries(source: &Client, target: &Claim) -> Result<bool, Stopped> {
     let Some(wanted) = libraries::read(source).await? else { return Ok(false) };
-    require_same(source, target).await?;
-    libraries::copy(&wanted, &target.client).await.map(|()| true)
+    if target.client.libraries().await?.unwrap_or_default() != wanted {
+        require_same_history(source, target).await?;
+        libraries::copy(&wanted, &target.client).await?;
+    }
+    Ok(true)
 }
 
 /// Copies all keys, and starts to queue the later changes. The target keeps serving its old keys until they are replaced.
@@ -368,7 +402,8 @@ async fn copy_all(
     output: &mut Output,
 ) -> Result<(Spool, Position), Stopped> {
     output.note("copying all keys")?;
-    target.state.position = None;
+    let position = target.state.position.take();
+    target.state.received = target.state.received.take().or(position);
     target.state.uncertain.clear();
     target.save().await?;
 
@@ -376,7 +411,7 @@ async fn copy_all(
         source.all_databases().export(ExportOptions { format: Format::Json, ..ExportOptions::default() }).await?;
     let position = export.position().clone();
     let spool = Spool::start(source.changes(&position).await?)?;
-    require_same(source, target).await?;
+    require_same_history(source, target).await?;
 
     let progress = progress(output, "{spinner} copied {bytes}, {bytes_per_sec}, {elapsed}");
     let counter = progress.clone();
@@ -408,7 +443,7 @@ async fn delete_surplus(source: &Client, target: &mut Claim, db: u8) -> Result<(
         }
 
         if deletes.items > 0 {
-            require_same(source, target).await?;
+            require_same_history(source, target).await?;
             target.write(deletes).await?;
         }
     }

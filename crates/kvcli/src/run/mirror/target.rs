@@ -44,6 +44,9 @@ pub(super) struct State {
     pub(super) phase: Phase,
     /// The target has all changes up to this position, and possibly later ones. `None` until a copy of all keys is complete.
     pub(super) position: Option<String>,
+    /// The newest position of a kvd source whose changes the target may have. It remains while all keys are copied again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) received: Option<String>,
     /// The keys whose later edits must not be applied again. A new session copies these keys instead.
     pub(super) uncertain: BTreeSet<Name>,
     /// The last time at which the source had no change that the target lacks.
@@ -62,6 +65,7 @@ impl State {
             source: source.to_owned(),
             phase,
             position: None,
+            received: None,
             uncertain: BTreeSet::new(),
             synced_at_ms: None,
             commits_behind: 0,

@@ -161,7 +161,7 @@ async fn repair(
 
     let names: Vec<Name> = comparison.listed.keys().cloned().collect();
     match (source, target) {
-        (Location::Kvd(source), Location::Kvd(target)) => exports::repair(source, target, names).await,
+        (Location::Kvd(source), Location::Kvd(target)) => exports::repair(source, target, names, accepts_loss).await,
         (Location::Redis(source), Location::Kvd(target)) => {
             redis::repair_kvd(source, target, &names, accepts_loss).await
         }

@@ -103,7 +103,6 @@ fn check_suggests_the_settings_that_large_keys_need() {
 #[test]
 fn options_that_do_not_apply_to_a_source_are_refused() {
     for (line, message) in [
-        ("run --accept-loss --from 127.0.0.1:0", "only to a Redis source"),
         ("check --from 127.0.0.1:0", "only a Redis or Valkey source"),
         ("cutover --source-stopped --from 127.0.0.1:0", "only to a Redis source"),
         ("run --source-cacert ca.pem --from redis://127.0.0.1:0", "only to a rediss:// URL"),
