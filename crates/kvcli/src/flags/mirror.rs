@@ -40,7 +40,7 @@ pub(crate) enum MirrorCommand {
         #[arg(long, value_name = "URL")]
         to: String,
         #[command(flatten)]
-        tls: SourceTls,
+        options: RedisOptions,
     },
 
     /// Copy the source, and follow its changes until a cut-over
@@ -57,7 +57,7 @@ pub(crate) enum MirrorCommand {
         #[arg(long)]
         accept_loss: bool,
         #[command(flatten)]
-        tls: SourceTls,
+        options: RedisOptions,
     },
 
     /// Show the state of the mirror, and how far the target lags behind
@@ -85,7 +85,7 @@ pub(crate) enum MirrorCommand {
         #[arg(long, requires = "repair")]
         accept_loss: bool,
         #[command(flatten)]
-        tls: SourceTls,
+        options: RedisOptions,
     },
 
     /// Compare the stores, make the source read-only, apply its last changes, and open the target for writes
@@ -126,12 +126,12 @@ pub(crate) struct Cutover {
     )]
     pub(crate) max_pause: Option<Duration>,
     #[command(flatten)]
-    pub(crate) tls: SourceTls,
+    pub(crate) options: RedisOptions,
 }
 
-/// The files for a TLS connection to Redis or Valkey.
+/// The options for a Redis or Valkey server.
 #[derive(Debug, Args)]
-pub(crate) struct SourceTls {
+pub(crate) struct RedisOptions {
     /// Trust the certificate authorities in this PEM file for a Redis server, instead of the system's
     #[arg(long, value_name = "FILE")]
     pub(crate) source_cacert: Option<PathBuf>,
@@ -141,4 +141,7 @@ pub(crate) struct SourceTls {
     /// The private key of --source-cert
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     pub(crate) source_key: Option<PathBuf>,
+    /// Assume that the databases which a Redis source refuses to select have no keys
+    #[arg(long)]
+    pub(crate) skip_refused_databases: bool,
 }

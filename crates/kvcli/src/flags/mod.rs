@@ -37,7 +37,7 @@ pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use coordination::{Lock, Publish, Subscribe, Watch};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global, KeyFormat};
-pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
+pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, RedisOptions};
 pub(crate) use placement::Doubt;
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;

@@ -47,7 +47,7 @@ use super::Connection;
 use super::backup::{advised, memory_full};
 use super::files::styled;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Global, MirrorCommand, SourceTls};
+use crate::flags::{Global, MirrorCommand, RedisOptions};
 use crate::render::{self, Output};
 
 /// The pauses between attempts double from the first duration to the second.
@@ -70,14 +70,14 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
     let executor = Executor::new()?;
     let target_at = |to: &str| Ok::<_, Failure>(Target::new(async_client(&connect(global, "--to", to)?)?));
     match command {
-        MirrorCommand::Check { from, to, tls } => {
-            let Some(source) = Address::parse(from, tls)? else {
+        MirrorCommand::Check { from, to, options } => {
+            let Some(source) = Address::parse(from, options)? else {
                 return Err(Failure::usage("only a Redis or Valkey source can be checked")
                     .hint("use --from redis://HOST:PORT; a kvd source needs no check"));
             };
             executor.run(redis::check(&source, &target_at(to)?, output))
         }
-        MirrorCommand::Run { from, to, accept_loss, tls } => match Address::parse(from, tls)? {
+        MirrorCommand::Run { from, to, accept_loss, options } => match Address::parse(from, options)? {
             Some(source) => executor.run(redis::follow(&source, target_at(to)?, *accept_loss, output)),
             None => {
                 let source = async_client(&connect(global, "--from", from)?)?;
@@ -85,8 +85,8 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
             }
         },
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
-        MirrorCommand::Verify { from, to, repair, accept_loss, tls } => {
-            let (source, target) = locate(global, from, to, tls)?;
+        MirrorCommand::Verify { from, to, repair, accept_loss, options } => {
+            let (source, target) = locate(global, from, to, options)?;
             let repair = match (repair, accept_loss) {
                 (false, _) => Repair::Never,
                 (true, false) => Repair::Safely,
@@ -95,7 +95,7 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
             executor.run(verify::verify(&source, &target, repair, output))
         }
         MirrorCommand::Cutover(arguments) => {
-            match Address::parse(arguments.from.as_deref().unwrap_or_default(), &arguments.tls)? {
+            match Address::parse(arguments.from.as_deref().unwrap_or_default(), &arguments.options)? {
                 Some(source) => executor.run(redis::cutover(&source, target_at(&arguments.to)?, arguments, output)),
                 None => cutover::cutover(&executor, output, global, arguments),
             }
@@ -105,10 +105,10 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
 }
 
 /// Returns the two stores of a comparison. Both URLs are checked before the first connection.
-fn locate(global: &Global, from: &str, to: &str, tls: &SourceTls) -> Result<(Location, Location), Failure> {
-    Address::require_use_of(tls, &[from, to])?;
-    let source = Address::parse_as(Role::Source, from, tls)?;
-    let target = Address::parse_as(Role::Target, to, tls)?;
+fn locate(global: &Global, from: &str, to: &str, options: &RedisOptions) -> Result<(Location, Location), Failure> {
+    Address::require_use_of(options, &[from, to])?;
+    let source = Address::parse_as(Role::Source, from, options)?;
+    let target = Address::parse_as(Role::Target, to, options)?;
 
     let locate = |address: Option<Address>, role: Role, url| match address {
         Some(address) => Ok::<_, Failure>(Location::Redis(address)),

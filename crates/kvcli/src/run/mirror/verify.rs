@@ -98,9 +98,7 @@ async fn compare(source: &Location, target: &Location, output: &mut Output) -> R
 
 async fn compare_once(source: &Location, target: &Location, output: &mut Output) -> Result<Comparison, Stopped> {
     let opened_source = source.open(Role::Source).await?;
-    if let Some(warning) = opened_source.store().unexamined_warning().await? {
-        output.warn(warning)?;
-    }
+    opened_source.store().require_all_databases().await?;
     let progress = key_progress(output, "compared", opened_source.store().count_keys().await?);
 
     let opened_target = target.open(Role::Target).await?;

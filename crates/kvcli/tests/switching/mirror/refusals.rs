@@ -9,7 +9,7 @@ use super::contents::assert_equal;
 use super::relay::{shorten_info, start_service};
 use super::{cut_over, mirror, mirror_command, run_all, start_source, stores};
 
-const WARNING: &str = "warning: only database 0 was examined";
+const UNEXAMINED: &str = "cannot examine database 1, because the source has refused SELECT";
 
 fn source_with_two_databases() -> RedisServer {
     let source = start_source(Flavor::Valkey, "");
@@ -69,26 +69,40 @@ fn database_that_is_refused_from_the_start_keeps_its_keys_in_the_target() {
     cut_over(&stores(&source.url(), &target.url()));
 
     let from = start_refusing(&source, |command| command.starts_with("SELECT").then_some("ERR rate limited"));
-    mirror(&format!("verify --repair --accept-loss {}", stores(&from, &target.url())), 4, "SELECT: ERR rate limited");
+    let repair = format!("verify --repair --accept-loss {}", stores(&from, &target.url()));
+    mirror(&repair, 5, UNEXAMINED);
+    mirror(&format!("{repair} --skip-refused-databases"), 4, "SELECT: ERR rate limited");
     assert_equal(source.address(), target.resp_address());
 }
 
 #[test]
 #[ignore = "needs Redis and Valkey: make test-switching"]
-fn user_without_select_is_warned_unless_info_is_complete() {
+fn source_that_may_hide_a_database_is_refused() {
+    let source = source_with_two_databases();
+    let target = Server::start();
+    let stores = stores(&start_refusing(&source, |_| None), &target.url());
+
+    run_all(source.address(), "ACL SETUSER default -select");
+    for command in ["check", "cutover --source-stopped", "verify", "run"] {
+        mirror(&format!("{command} {stores}"), 5, UNEXAMINED);
+    }
+
+    run_all(source.address(), "ACL SETUSER default +select");
+    mirror(&format!("cutover --source-stopped {stores}"), 0, "the target accepts writes");
+    assert_equal(source.address(), target.resp_address());
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn select_is_not_needed_if_info_or_the_operator_rules_out_other_databases() {
     let source = start_source(Flavor::Valkey, "");
-    run_all(source.address(), "SET first 1");
+    run_all(source.address(), "SET first 1\nACL SETUSER default -select");
     let shortened = start_refusing(&source, |_| None);
 
-    for (from, permission, warns) in
-        [(&shortened, "-select", true), (&source.url(), "-select", false), (&shortened, "+select", false)]
-    {
+    for (from, flag) in [(&source.url(), ""), (&shortened, " --skip-refused-databases")] {
         let target = Server::start();
-        run_all(source.address(), &format!("ACL SETUSER default {permission}"));
-
         for command in ["check", "cutover --source-stopped", "verify"] {
-            let printed = mirror(&format!("{command} --quiet {}", stores(from, &target.url())), 0, "");
-            assert_eq!(printed.contains(WARNING), warns, "{command} with {permission}: {printed}");
+            mirror(&format!("{command} {}{flag}", stores(from, &target.url())), 0, "");
         }
     }
 }

@@ -14,7 +14,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::exit::{Exit, Failure};
-use crate::flags::SourceTls;
+use crate::flags::RedisOptions;
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -62,6 +62,8 @@ pub(in crate::run::mirror) struct Address {
     pub(super) password: Option<Vec<u8>>,
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) role: Role,
+    /// Whether the operator has stated that the databases which the server refuses to select have no keys.
+    pub(super) skips_refused_databases: bool,
     /// The names for which the server's certificate is accepted. The last one is the host in the user's URL.
     pub(super) tls_names: Vec<String>,
     /// The index of the name with which the last handshake has succeeded.
@@ -77,14 +79,14 @@ impl Address {
     }
 
     /// Parses the URL of a source. Returns `None` for the URL of a kvd store.
-    pub(in crate::run::mirror) fn parse(url: &str, files: &SourceTls) -> Result<Option<Address>, Failure> {
-        Address::require_use_of(files, &[url])?;
-        Address::parse_as(Role::Source, url, files)
+    pub(in crate::run::mirror) fn parse(url: &str, options: &RedisOptions) -> Result<Option<Address>, Failure> {
+        Address::require_use_of(options, &[url])?;
+        Address::parse_as(Role::Source, url, options)
     }
 
     /// Fails if there are files for TLS, but none of the URLs uses them.
-    pub(in crate::run::mirror) fn require_use_of(files: &SourceTls, urls: &[&str]) -> Result<(), Failure> {
-        if (files.source_cacert.is_some() || files.source_cert.is_some()) && !urls.iter().copied().any(uses_tls) {
+    pub(in crate::run::mirror) fn require_use_of(options: &RedisOptions, urls: &[&str]) -> Result<(), Failure> {
+        if (options.source_cacert.is_some() || options.source_cert.is_some()) && !urls.iter().copied().any(uses_tls) {
             return Err(Failure::usage("--source-cacert and --source-cert apply only to a rediss:// URL"));
         }
         Ok(())
@@ -94,7 +96,7 @@ impl Address {
     pub(in crate::run::mirror) fn parse_as(
         role: Role,
         url: &str,
-        files: &SourceTls,
+        options: &RedisOptions,
     ) -> Result<Option<Address>, Failure> {
         let invalid = |reason| invalid(role, reason);
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
@@ -125,8 +127,9 @@ impl Address {
             port,
             user: decode(user),
             password: decode(password).or(variable.map(|password| password.into_vec())),
-            tls: uses_tls.then(|| tls_config(files)).transpose()?,
+            tls: uses_tls.then(|| tls_config(options)).transpose()?,
             role,
+            skips_refused_databases: options.skip_refused_databases,
             tls_names: vec![host.to_owned()],
             tls_name_index: Cell::new(0),
             members: Rc::default(),
@@ -198,11 +201,11 @@ fn host_and_port(authority: &str) -> Option<(&str, u16)> {
     (!host.is_empty()).then_some((host, port))
 }
 
-fn tls_config(files: &SourceTls) -> Result<Arc<ClientConfig>, Failure> {
+fn tls_config(options: &RedisOptions) -> Result<Arc<ClientConfig>, Failure> {
     let unusable = |error: kvd_tls::FileError| Failure::new(Exit::BadFile, error);
     let readable =
         |path: &Path| kvd_files::expand(if path.as_os_str() == "-" { Path::new("/dev/stdin") } else { path });
-    let roots = match &files.source_cacert {
+    let roots = match &options.source_cacert {
         Some(path) => kvd_tls::read_roots(&readable(path)?).map_err(unusable)?.0,
         None => {
             let mut roots = RootCertStore::empty();
@@ -215,7 +218,7 @@ fn tls_config(files: &SourceTls) -> Result<Arc<ClientConfig>, Failure> {
     let provider = Arc::new(default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let builder = builder.expect("the default provider supports the default versions").with_root_certificates(roots);
-    let (Some(certificate), Some(key)) = (&files.source_cert, &files.source_key) else {
+    let (Some(certificate), Some(key)) = (&options.source_cert, &options.source_key) else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
 
@@ -229,7 +232,10 @@ mod tests {
     use super::*;
 
     fn parse(url: &str) -> Result<Option<Address>, Failure> {
-        Address::parse(url, &SourceTls { source_cacert: None, source_cert: None, source_key: None })
+        Address::parse(
+            url,
+            &RedisOptions { source_cacert: None, source_cert: None, source_key: None, skip_refused_databases: false },
+        )
     }
 
     #[test]

@@ -107,7 +107,7 @@ pub(in crate::run::mirror) async fn check(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let Report { server, keys, data_bytes, comparison, obstacles, problems, notes, .. } =
-        Report::gather(address, target, true, output).await?;
+        Report::gather(address, target, true).await?;
     let problems: Vec<String> = obstacles.iter().map(describe).chain(problems).collect();
 
     if output.view.is_json() {
@@ -137,7 +137,7 @@ pub(in crate::run::mirror) async fn check(
 
 /// Prints the report on standard error, and fails only if the mirror cannot work.
 pub(super) async fn require_suitable(address: &Address, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let report = Report::gather(address, target, false, output).await?;
+    let report = Report::gather(address, target, false).await?;
     for problem in report.problems {
         output.warn(problem)?;
     }
@@ -158,12 +158,7 @@ pub(super) fn describe(failure: &Failure) -> String {
 
 impl Report {
     /// Examines both stores. `searches_keys` adds the search for large keys, which can take several seconds.
-    async fn gather(
-        address: &Address,
-        target: &Target,
-        searches_keys: bool,
-        output: &mut Output,
-    ) -> Result<Report, Failure> {
+    async fn gather(address: &Address, target: &Target, searches_keys: bool) -> Result<Report, Failure> {
         let source = Primaries::open(address).await?;
         let commands = CommandTable::load(&mut Connection::open(&source.nodes[0].address).await?).await?;
         let mut infos = Vec::new();
@@ -181,9 +176,7 @@ impl Report {
         for node in &source.nodes {
             report.check_databases(&databases::key_counts(node).await?);
         }
-        if let Some(warning) = Store::Redis(&source).unexamined_warning().await? {
-            output.warn(warning)?;
-        }
+        report.add_obstacle(Store::Redis(&source).require_all_databases().await)?;
         Box::pin(report.check_source(&source, &commands)).await?;
         // A size of 0 means that the source does not report it.
         let is_small = (1..target_info.limits.value_bytes_max / 2).contains(&data_bytes);

@@ -63,23 +63,24 @@ pub(super) async fn random_keys(node: &Node) -> Result<BTreeSet<Name>, Stopped> 
     Ok(names)
 }
 
-/// Returns a warning if the server may have keys in a database that neither SELECT nor INFO reveals.
-pub(super) async fn unexamined_warning(node: &Node) -> Result<Option<String>, Stopped> {
-    if node.info.lists_all_databases() {
-        return Ok(None);
+/// Fails if the server may have keys in a database that neither SELECT nor INFO reveals.
+pub(super) async fn require_all_visible(node: &Node) -> Result<(), Stopped> {
+    if node.address.skips_refused_databases || node.info.lists_all_databases() {
+        return Ok(());
     }
 
     let replies = probe(node, 1..USUAL_DATABASES).await?;
-    let refusal = replies.values().find(|reply| is_refusal(reply) && !means_no_database(reply));
-    let Some(RedisReply::Error(message)) = refusal else { return Ok(None) };
+    let refusal = replies.iter().find(|(_, reply)| is_refusal(reply) && !means_no_database(reply));
+    let Some((database, RedisReply::Error(error))) = refusal else { return Ok(()) };
 
-    let examined = if replies.values().all(is_refusal) { "database 0 was" } else { "some databases were" };
-    Ok(Some(format!(
-        "only {examined} examined, because {} has refused SELECT ({}) and its INFO may omit databases; keys in the other \
-         databases can be lost, so if there are any, grant the permissions that docs/migration.md lists",
+    let message = format!(
+        "cannot examine database {database}, because {} has refused SELECT ({}) and its INFO may omit databases",
         node.address.role,
-        escape(message.as_bytes())
-    )))
+        escape(error.as_bytes())
+    );
+    let advice =
+        "grant the user +select; if you know that the refused databases have no keys, add --skip-refused-databases";
+    Err(Stopped::conflict(&message, advice))
 }
 
 /// Returns the databases other than 0 that the server lets the user select.

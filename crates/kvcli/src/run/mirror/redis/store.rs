@@ -11,7 +11,7 @@ use kvd_types::Ttl;
 use super::address::Role;
 use super::changes::{require_supported, supported};
 use super::connection::{accepted, unexpected};
-use super::databases::{count_keys, key_counts, random_keys, unexamined_warning};
+use super::databases::{count_keys, key_counts, random_keys, require_all_visible};
 use super::info::Info;
 use super::primaries::{Features, Primaries, Request};
 use crate::exit::Failure;
@@ -120,11 +120,11 @@ impl Store<'_> {
         }
     }
 
-    /// Returns a warning if a scan may miss whole databases.
-    pub(in crate::run::mirror) async fn unexamined_warning(self) -> Result<Option<String>, Stopped> {
+    /// Fails if a scan may miss whole databases.
+    pub(in crate::run::mirror) async fn require_all_databases(self) -> Result<(), Stopped> {
         match self {
-            Store::Kvd(_) => Ok(None),
-            Store::Redis(primaries) => unexamined_warning(&primaries.nodes[0]).await,
+            Store::Kvd(_) => Ok(()),
+            Store::Redis(primaries) => require_all_visible(&primaries.nodes[0]).await,
         }
     }
 
