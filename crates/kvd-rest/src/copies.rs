@@ -9,7 +9,7 @@ pub const RESTORE_WRITER_PREFIX: &str = "restore-";
 /// The start of a mirror's writer name.
 pub const MIRROR_WRITER_PREFIX: &str = "mirror-";
 
-/// The key in database 0 that exists during a restore whose token cannot change the access mode.
+/// The key in database 0 that exists during the restore of a prefix, or a restore whose token cannot change the access mode.
 pub const RESTORE_KEY: &str = "__kvd_restore__";
 
 /// The key in database 0 of a mirror's target that holds the mirror's state.

@@ -77,7 +77,8 @@ pub(crate) enum BackupCommand {
 /// it has revoked. Your own token and the token `admin` are not changed. Another standalone server needs --tokens-file.
 ///
 /// With --prefix, only the keys with that prefix are checked, deleted and restored, in the database that --db selects or in
-/// `all`. The other keys and the tokens do not change, and the store stays open to its clients.
+/// `all`. The other keys and the tokens do not change, and the store stays open to its clients. Until the restore succeeds,
+/// the key `__kvd_restore__` pauses backups, so the token must be allowed to write it too.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreBackup {
     /// A directory, or s3://BUCKET/PREFIX

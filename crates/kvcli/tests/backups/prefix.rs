@@ -5,7 +5,7 @@ use std::fs;
 use kvd_testkit::{Nodes, RespConnection, Server, TerminalSession};
 use serde_json::Value;
 
-use super::schedule::wait_until;
+use super::schedule::{ids, key_counts, location, wait_until};
 use super::tokens::Team;
 use super::{Operator, add_every_type, run_all};
 
@@ -90,9 +90,9 @@ fn a_refused_restore_changes_nothing() {
     let operator = Operator::new();
     let server = Server::start();
     let url = server.url();
-    operator.ok(&url, "set app/a=1 _a=1");
+    operator.ok(&url, "set app/a=1");
     let id = operator.ok(&url, "backup create saved");
-    operator.ok(&url, "set app/a=2 new/a=2 __kvd_restore__=1");
+    operator.ok(&url, "set app/a=2 new/a=2");
     let contents = operator.contents(&url);
     let refuse = |options: &str, code, message| {
         operator.fails(&url, &format!("backup restore saved --replace --yes {options}"), code, message);
@@ -102,7 +102,6 @@ fn a_refused_restore_changes_nothing() {
     refuse("--prefix=", 2, "must not be empty");
     refuse("--prefix new/", 1, "has 0 keys with the prefix `new/`");
     refuse("--prefix app/ --tokens-file tokens", 2, "cannot be used with");
-    refuse("--prefix _", 5, "marks the store as incomplete");
     refuse("--db 0", 2, "covers all databases");
 
     operator.ok(&url, "access read-only");
@@ -113,9 +112,6 @@ fn a_refused_restore_changes_nothing() {
     refuse("--prefix app/ --no-memory-check", 5, "could evict keys outside the prefix");
     run_all(&server, &["CONFIG SET maxmemory-policy noeviction"]);
 
-    // A restore of another prefix leaves the mark of the whole store's restore.
-    operator.ok(&url, &format!("{RESTORE} --replace --yes"));
-    operator.ok(&url, "set app/a=2");
     fs::write(operator.path(&format!("saved/{id}/000000.zst")), "damaged").unwrap();
     refuse("--prefix app/", 8, "is damaged");
 }
@@ -139,9 +135,67 @@ fn the_prefix_must_fit_beside_the_other_keys() {
     operator.ok(&url, RESTORE);
 }
 
+/// Lets a restore run out of memory, and then starts a schedule that keeps only one backup.
+fn failed_restore_pauses_the_schedule(server: &mut Server) {
+    let operator = Operator::new();
+    operator.add_megabytes(&server.url(), 10);
+    operator.ok(&server.url(), "set app/a=1");
+    let id = operator.ok(&server.url(), "backup create saved");
+    let restore = format!("backup restore saved --prefix large --replace --yes --no-memory-check --id {id}");
+
+    run_all(server, &["FLUSHALL", "CONFIG SET maxmemory 8mb"]);
+    operator.fails(&server.url(), &restore, 7, "only partly restored");
+    run_all(server, &["CONFIG SET maxmemory 1gb"]);
+    operator.fails(&server.url(), "backup create saved", 5, "a restore is running or has failed");
+    operator.fails(&server.url(), RESTORE, 5, "has failed: the prefix `large` in database 0");
+
+    server.stop();
+    let schedule = [&location(&operator), "--set=backup.every=1s", "--set=backup.keep=1"];
+    server.launch_mut().args.extend(schedule.map(str::to_owned));
+    server.restart();
+    wait_until(|| server.log().contains("scheduled backups are paused"));
+    assert_eq!(ids(&operator), [id]);
+
+    operator.ok(&server.url(), &restore);
+    wait_until(|| key_counts(&operator, "saved") == [10]);
+}
+
 #[test]
-fn a_token_for_the_prefix_is_sufficient() {
-    let Team { setting, members: [admin, app] } = Team::new(["ops", "app"], &["--write=app/", "--db=0"]);
+fn failed_restore_pauses_the_schedule_of_a_standalone_server() {
+    failed_restore_pauses_the_schedule(&mut Server::start());
+}
+
+#[test]
+fn failed_restore_pauses_the_schedule_of_a_partitioned_store() {
+    failed_restore_pauses_the_schedule(&mut Nodes::start(2, 1)[0]);
+}
+
+#[test]
+fn the_prefix_can_include_the_mark() {
+    let operator = Operator::new();
+    let server = Server::start();
+    let url = server.url();
+    operator.ok(&url, "set _a=1");
+    operator.ok(&url, "backup create saved");
+
+    operator.ok(&url, "backup restore saved --prefix _ --replace --yes");
+    assert_eq!(operator.ok(&url, "list"), "_a");
+}
+
+#[test]
+fn a_token_that_cannot_pause_backups_is_refused() {
+    let Team { setting, members: [admin, app] } = Team::new(["ops", "app"], &["--write=app/"]);
+    let server = Server::start_with(&[&setting]);
+    admin.ok(&server.url(), "set app/a=1");
+    admin.ok(&server.url(), &format!("backup create {}", app.path("saved").display()));
+
+    app.fails(&server.url(), &format!("{RESTORE} --replace --yes"), 6, "`__kvd_restore__` in database 0");
+}
+
+#[test]
+fn a_token_for_the_prefix_and_the_mark_is_sufficient() {
+    let permissions = ["--write=app/", "--write=__kvd_restore__", "--db=0"];
+    let Team { setting, members: [admin, app] } = Team::new(["ops", "app"], &permissions);
     let server = Server::start_with(&[&setting]);
     let url = server.url();
     admin.ok(&url, "set app/a=1 apple=1");

@@ -1,8 +1,8 @@
 //! Restores the keys with one prefix, while the store keeps serving its other keys. So the restore changes neither the access
-//! mode nor the tokens, and sets no mark, which would be a key outside the prefix.
+//! mode nor the tokens.
 //!
-//! Without a mark, the store's schedule keeps pruning. The verification therefore copies the keys to a temporary file, and the
-//! backup is no longer needed once the store changes.
+//! From before its first change until it has succeeded, the restore marks the store with [`RESTORE_KEY`], which pauses backups
+//! and pruning. The mark names the prefix, so that only a repetition of the same restore can remove it.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_backup::{Manifest, MemoryEstimate, Record, Repository};
 use kvd_client::blocking::Client;
-use kvd_client::{Format, Import, ImportAnswer, ImportMode, Key, ListOptions, Revision};
+use kvd_client::{Condition, Format, Import, ImportAnswer, ImportMode, Key, ListOptions, Revision, Set, Ttl};
 use kvd_rest::copies::RESTORE_KEY;
 use kvd_rest::database::Selection;
 use kvd_rest::export::{Export, ExportEncoder};
@@ -66,10 +66,19 @@ impl Scope {
         self.databases().iter().map(|database| client.database(database.number()).expect("the database exists"))
     }
 
+    /// Describes the scope. This is also the value of the mark.
+    fn name(&self) -> String {
+        let place = self.selection.one().map_or("all databases".to_owned(), |database| format!("database {database}"));
+        format!("the prefix `{}` in {place}", escape(&self.prefix))
+    }
+
     /// Describes `count` keys in the scope.
     fn describe(&self, count: u64) -> String {
-        let place = self.selection.one().map_or("all databases".to_owned(), |database| format!("database {database}"));
-        format!("{} with the prefix `{}` in {place}", count_of_keys(count as usize), escape(&self.prefix))
+        format!("{} with {}", count_of_keys(count as usize), self.name())
+    }
+
+    fn includes_mark(&self) -> bool {
+        RESTORE_KEY.as_bytes().starts_with(&self.prefix) && self.databases().contains(Database::ZERO)
     }
 }
 
@@ -93,12 +102,18 @@ pub(super) fn restore(
         return Ok(output.note("nothing was restored")?);
     };
 
+    mark(client, &scope).map_err(|failure| advised(failure, "no key with the prefix was changed"))?;
+
     let advice = format!(
-        "the prefix is only partly restored: fix the cause, and repeat the command with --replace --id {}",
+        "the prefix is only partly restored, and backups are paused: fix the cause, and repeat the command with --replace \
+         --id {}",
         manifest.id
     );
     let imported =
         load(client, &scope, extract.file, arguments.replace).map_err(|failure| advised(failure, &advice))?;
+    let resume = format!("the prefix is restored; to resume backups, run `kvcli delete {RESTORE_KEY} --db 0`");
+    client.delete(RESTORE_KEY).map_err(|error| advised(error, &resume))?;
+
     if imported.skipped > 0 {
         let cause = if arguments.replace { "has expired" } else { "has expired or was just written by another client" };
         output.warn(format_args!("skipped {}, each of which {cause}", count_of_keys(imported.skipped as usize)))?;
@@ -116,6 +131,8 @@ fn prepare(
     scope: &Scope,
 ) -> Result<Option<Extract>, Failure> {
     require_permission(client, scope)?;
+    require_permission(client, &Scope { prefix: RESTORE_KEY.into(), selection: Selection::One(Database::ZERO) })
+        .map_err(|failure| advised(failure, "that key pauses backups until the restore is complete"))?;
     require_clearing(client, arguments)?;
     require_writable(client, scope)?;
     let limits = client.info()?.limits;
@@ -176,23 +193,38 @@ fn require_permission(client: &Client, scope: &Scope) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let error = anyhow!("the token must be allowed to write `{}` in every selected database", escape(&scope.prefix));
-    Err(Failure::new(Exit::NotAuthorised, error).hint("`kvcli whoami` shows its permissions"))
+    let error = anyhow!("the token must be allowed to write {}", scope.name());
+    Err(Failure::new(Exit::NotAuthorised, error).hint("use another token; `kvcli whoami` shows its permissions"))
 }
 
-/// Fails if the store is read-only, or if the scope includes the mark of an incomplete restore of the whole store.
+/// Fails if the store is read-only, or if another restore is incomplete.
 fn require_writable(client: &Client, scope: &Scope) -> Result<(), Failure> {
-    let finish = "finish the restore of the whole store first";
     if let Some(mode) = access_mode(client)?
         && mode.is_read_only
     {
-        return Err(Failure::new(Exit::Conflict, anyhow!("the store is {}", describe(&mode))).hint(finish));
+        let error = anyhow!("the store is {}", describe(&mode));
+        return Err(Failure::new(Exit::Conflict, error).hint("finish the restore of the whole store first"));
+    }
+    is_marked(client, scope).map(drop)
+}
+
+/// Returns whether an earlier restore of this scope has left its mark. Fails if another restore has.
+fn is_marked(client: &Client, scope: &Scope) -> Result<bool, Failure> {
+    let Some(mark) = client.get(RESTORE_KEY)? else { return Ok(false) };
+    if mark.bytes == scope.name() {
+        return Ok(true);
     }
 
-    let includes_mark = RESTORE_KEY.as_bytes().starts_with(&scope.prefix) && scope.databases().contains(Database::ZERO);
-    if includes_mark && client.head(RESTORE_KEY)?.is_some() {
-        let error = anyhow!("the prefix includes `{RESTORE_KEY}`, which marks the store as incomplete");
-        return Err(Failure::new(Exit::Conflict, error).hint(finish));
+    let error = anyhow!("another restore is running or has failed: {}", escape(&mark.bytes));
+    let advice = format!("finish it first, or give it up with `kvcli delete {RESTORE_KEY} --db 0`");
+    Err(Failure::new(Exit::Conflict, error).hint(advice))
+}
+
+/// Marks the store as incomplete.
+fn mark(client: &Client, scope: &Scope) -> Result<(), Failure> {
+    if !is_marked(client, scope)? {
+        let key = Key::new(RESTORE_KEY.as_bytes()).expect("the key is short");
+        client.set_with(Set { ttl: Ttl::None, condition: Condition::Absent, ..Set::new(key, scope.name()) })?;
     }
     Ok(())
 }
@@ -258,6 +290,9 @@ fn load(client: &Client, scope: &Scope, file: File, replace: bool) -> Result<Imp
     if replace {
         for database in scope.clients(client) {
             database.delete_prefix(&scope.prefix)?;
+            if scope.includes_mark() {
+                mark(client, scope)?;
+            }
         }
     }
 
