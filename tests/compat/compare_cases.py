@@ -55,7 +55,7 @@ LINES = """
     backup restore saved --prefix saved/
     mirror status --to {url} | mirror verify --from {source} --to {url} | mirror verify --from {source} --to {url} --repair
     mirror run --from {source} --to {url} | mirror cutover --from {source} --to {url}
-    login {url} < token | whoami | config get memory.max | config set memory.max 1GiB | access | access read-only
+    login {url} < token | whoami | config get memory.max | access | access read-only
     access read-write | member lead 1 | snapshot | slow --reset | clients close 999999999
 """
 

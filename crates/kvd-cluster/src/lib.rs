@@ -62,7 +62,7 @@ pub use net::peer_pool::PeerPool;
 pub use net::peer_server::serve_peer;
 pub use net::peers::{Kind, ResponseFuture, Transport};
 pub use net::rpc;
-pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_libraries, partitions_of, recover};
+pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_entries, partitions_of, recover};
 pub use offline::past::{Moment, Past, RewindTarget, Rewound};
 pub use offline::{CheckedMember, SalvagedMember, check, salvage};
 pub use operations::read_quorum::ReadQuorum;

@@ -67,6 +67,7 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_expiry(settings))
         .and_then(|()| check_backup(settings))
         .and_then(|()| check_sizes_fit(settings, layers))
+        .and_then(|()| check_tokens(settings))
         .and_then(|()| check_hosts(settings))
         .and_then(|()| check_origins(settings))
         .and_then(|()| check_cluster(settings))
@@ -186,6 +187,14 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
             let text = format!("{bytes} bytes exceeds {outer} ({origin}), which is {outer_bytes}");
             return Err(Problem { key, text });
         }
+    }
+    Ok(())
+}
+
+fn check_tokens(Settings { security, .. }: &Settings) -> Result<(), Problem> {
+    if security.is_auth_disabled() && security.admin_token_file.is_some() {
+        let text = "\"none\" turns authentication off, but security.admin_token_file turns it on: remove one of the two settings";
+        return Err(Problem { key: "security.tokens", text: text.to_owned() });
     }
     Ok(())
 }

@@ -119,8 +119,10 @@ pub struct Config {
     /// The size, in bytes, of the buffer of recent commits kept for watches.
     pub watch_bytes: u64,
     pub ordered_index: OrderedIndex,
-    /// The path of the token file. Without one, every client has full access.
+    /// The path of the token file. Without one, every client has full access, unless the server's cluster has tokens.
     pub tokens: Option<PathBuf>,
+    /// Whether `security.tokens` is `none`, which turns authentication off even for data that was served with tokens.
+    pub is_auth_disabled: bool,
     /// The path of the file with the secret of the token `admin`. If it is set, the token file need not exist.
     pub admin_token_file: Option<PathBuf>,
     /// The absolute path of the configuration file, if one was read.
@@ -174,6 +176,13 @@ impl Config {
             if current.is_some() && reloaded.is_none() {
                 reloaded.clone_from(current);
                 retained.push(name);
+            }
+        }
+
+        if next.is_auth_disabled && !self.is_auth_disabled {
+            next.is_auth_disabled = false;
+            if self.tokens.is_none() {
+                retained.push("security.tokens");
             }
         }
         retained
@@ -280,6 +289,11 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     let mut settings = layers.resolve().map_err(|error| ConfigError::new(error.message()))?;
     check::check(&settings, &layers, command_line.skips_listen_checks)?;
 
+    let is_auth_disabled = settings.security.is_auth_disabled();
+    if is_auth_disabled {
+        settings.security.tokens = None;
+    }
+
     // Make all paths absolute.
     let to_error = |key: &str, error| ConfigError::new(format!("{key} ({}): {error:#}", layers.origin(key)));
     let configured_dir = match settings.storage.dir {
@@ -375,6 +389,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         ordered_index: settings.index.ordered,
         watch_bytes: settings.watch.retain_bytes as u64,
         tokens: settings.security.tokens,
+        is_auth_disabled,
         admin_token_file: settings.security.admin_token_file,
         file: file.as_ref().and_then(|(path, _)| std::path::absolute(dir.join(path)).ok()),
         tls: settings.tls,

@@ -343,7 +343,7 @@ struct LimitsTable {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Security {
-    /// The path of the token file. Without one, every client has full access.
+    /// The path of the token file, or [`NO_TOKENS`].
     pub tokens: Option<PathBuf>,
     /// The path of a file with the secret of the token `admin`.
     pub admin_token_file: Option<PathBuf>,
@@ -353,9 +353,16 @@ pub(crate) struct Security {
     pub insecure_no_tls: bool,
 }
 
+/// The value of `security.tokens` that turns authentication off on purpose.
+const NO_TOKENS: &str = "none";
+
 impl Security {
+    pub(crate) fn is_auth_disabled(&self) -> bool {
+        self.tokens.as_ref().is_some_and(|path| path.as_os_str() == NO_TOKENS)
+    }
+
     pub(crate) fn has_tokens(&self) -> bool {
-        self.tokens.is_some() || self.admin_token_file.is_some()
+        self.tokens.is_some() && !self.is_auth_disabled() || self.admin_token_file.is_some()
     }
 }
 

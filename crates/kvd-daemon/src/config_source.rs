@@ -9,7 +9,7 @@ use kvd_store::locked;
 use toml::Value;
 use tracing::warn;
 
-use crate::daemon::{Instance, Launch, Ready, Sources, requested_file};
+use crate::daemon::{Instance, Launch, Ready, Safeguards, Sources, requested_file};
 use crate::flags::ServeArgs;
 
 /// The origin of this process's configuration.
@@ -27,6 +27,7 @@ struct State {
     file: Option<PathBuf>,
     launch: Option<Launch>,
     sources: Sources,
+    safeguards: Safeguards,
     /// The values in the configuration file when it was last read.
     in_file: BTreeMap<String, Value>,
 }
@@ -41,7 +42,9 @@ pub(crate) struct Candidate {
 impl ConfigSource {
     pub(crate) fn new(args: &ServeArgs, dir: PathBuf, loaded: &Loaded, launch: Option<Launch>) -> ConfigSource {
         let sources = Sources::new(loaded, &args.command_line(), &dir);
-        let state = Mutex::new(State { file: None, launch, sources, in_file: loaded.layers.in_file().clone() });
+        let safeguards = Safeguards::new(loaded);
+        let state =
+            Mutex::new(State { file: None, launch, sources, safeguards, in_file: loaded.layers.in_file().clone() });
         ConfigSource { args: args.clone(), dir, instance: OnceLock::new(), state }
     }
 
@@ -49,11 +52,12 @@ impl ConfigSource {
         self.instance.get_or_init(|| instance.clone());
     }
 
-    /// Adds the launch parameters and the sources to the contents of the ready file.
+    /// Adds the launch parameters, the sources and the safeguards to the contents of the ready file.
     pub(crate) fn describe(&self, ready: &mut Ready) {
         let state = locked(&self.state);
         ready.launch.clone_from(&state.launch);
         ready.sources = Some(state.sources.clone());
+        ready.safeguards = Some(state.safeguards.clone());
     }
 
     /// Reads all configuration sources again.
@@ -87,7 +91,10 @@ impl ConfigSource {
         }
 
         state.in_file.clone_from(in_file);
-        let has_changed = sources != state.sources || candidate.requested.is_some();
+        let mut safeguards = state.safeguards.clone();
+        safeguards.add_authentication(&candidate.loaded.config);
+        let has_changed = sources != state.sources || safeguards != state.safeguards || candidate.requested.is_some();
+        state.safeguards = safeguards;
         state.sources = sources;
         drop(state);
 

@@ -106,10 +106,10 @@ Examples:
     ///
     /// Reuses the original flags, environment and working directory, and reads the current configuration file. With
     /// --config, the server reads that file from now on. If the configuration is invalid, or a missing or different file
-    /// would cost the server its data directory or its tokens, it keeps running and the exit status is 2. Unless you pass
-    /// --force, it also keeps running if the new server could not start: for example if the disk is full or has failed, a
-    /// data file is damaged, a new address is in use, or the data would not fit within memory.max. A killed server is
-    /// started again. A foreground server cannot be restarted with this command.
+    /// would cost the server its data directory, its tokens or older data, it keeps running and the exit status is 2. Unless
+    /// you pass --force, it also keeps running if the new server could not start: for example if the disk is full or has
+    /// failed, a data file is damaged, a new address is in use, or the data would not fit within memory.max. A killed or
+    /// stopped server is started again. A foreground server cannot be restarted with this command.
     #[command(after_help = "\
 Examples:
   kvd restart
@@ -215,7 +215,7 @@ Examples:
     /// Create, import, list and revoke access tokens
     ///
     /// Tokens are stored in the file named by security.tokens. When that is set, the server rejects clients without a
-    /// valid token.
+    /// valid token. A running cluster needs no such file: its first token protects all members.
     Token {
         #[command(subcommand)]
         command: TokenCommand,

@@ -14,11 +14,15 @@ use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, Piece,
     RealDisk, ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
-use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage, read_libraries, replicated_libraries, write_libraries};
+use kvd_store::tokens::replicated::has_tokens;
+use kvd_store::{
+    OfflineDir, PARTITIONS_DIR, TOKENS_REQUIRED_FILE, explain_damage, read_libraries, replica_of, replicated_libraries,
+    write_libraries,
+};
 use kvd_types::collections::{Damaged, Edit, Section, decode};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
-use crate::daemon::Instance;
+use crate::daemon::{Instance, Safeguards};
 use crate::{is_directory, print_line};
 
 /// The maximum number of bytes shown of a key or value.
@@ -170,6 +174,10 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     // Lock first, so that nothing is created if a server is using the directory.
     let _lock = kvd_journal::lock_shared(&*disk)?;
 
+    // A replica is served with the settings of its node.
+    let served_dir = replica_of(dir).map_or_else(|| dir.to_owned(), |(node, _)| node);
+    let mut safeguards = Safeguards::of_store(&served_dir)?;
+
     let new = RealDisk::open(Instance::create(to, "choose another directory")?.dir())?;
     if !new.list().with_context(|| format!("cannot read {}", to.display()))?.is_empty() {
         bail!("{} is not empty: specify a new directory", to.display());
@@ -188,6 +196,17 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     drop(unfinished);
 
     let (Salvaged { last, is_cut, damaged }, of_member) = salvaged?;
+    let mut needs_first_token = false;
+    if let Some((_, entries)) = &of_member {
+        safeguards = safeguards.without_retention();
+        let has_cluster_tokens = has_tokens(entries) || served_dir.join(TOKENS_REQUIRED_FILE).exists();
+        needs_first_token = has_cluster_tokens && !safeguards.has_authentication();
+    }
+    if needs_first_token {
+        safeguards.require_tokens(&std::path::absolute(to)?.join("tokens.toml"));
+    }
+    safeguards.pass_to(to)?;
+
     for (file, what) in &damaged {
         print_line(&format!("damaged    {file}: {what}"))?;
     }
@@ -209,7 +228,12 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     if let Some((keys, entries)) = of_member {
         member::print_differences(keys, &entries)?;
     }
-    print_line(&format!("next step  kvd start --data-dir {}", quoted(to)))?;
+
+    let selection = format!("--data-dir {}", quoted(to));
+    if needs_first_token {
+        print_line(&format!("next step  kvd token create admin --admin --config /dev/null {selection}"))?;
+    }
+    print_line(&format!("next step  kvd start {}", [vec![selection], safeguards.flags()].concat().join(" ")))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -31,7 +31,7 @@ use clap::CommandFactory;
 
 use daemon::ServerSelector;
 use flags::{ClusterCommand, Command, ConfigCommand, Flags, SelectorArgs};
-use kvd_config::{CommandLine, Config, ConfigError, DataDir, Loaded};
+use kvd_config::{CommandLine, ConfigError, DataDir, Loaded};
 use kvd_files::{expand, write_manual};
 use unused::{Tool, unused_in_memory};
 
@@ -104,9 +104,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             }
             ClusterCommand::Secret { files } => cluster::create_secrets(&files),
             ClusterCommand::Drain { delay, args } => {
-                cluster::drain(&load_for_tool(Tool::Drain, args.command_line())?, delay)
+                cluster::drain(&load_for_tool(Tool::Drain, args.command_line())?.config, delay)
             }
-            ClusterCommand::Shrink(args) => cluster::shrink(&load_for_tool(Tool::Shrink, args.command_line())?),
+            ClusterCommand::Shrink(args) => cluster::shrink(&load_for_tool(Tool::Shrink, args.command_line())?.config),
             ClusterCommand::Recover { dir, address, args } => {
                 cluster::recover(&load_for_tool(Tool::Recover, args.command_line())?, &expand(&dir)?, &address)
             }
@@ -118,7 +118,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
         Command::Salvage { dir, to } => inspect::salvage(&data_dir(&dir)?, &expand(&to)?),
         Command::Rewind { args, config } => {
-            rewind::run(&load_for_tool(Tool::Rewind, config.command_line())?.data_dir, &args)
+            rewind::run(&load_for_tool(Tool::Rewind, config.command_line())?.config.data_dir, &args)
         }
 
         Command::Completions { shell } => {
@@ -149,12 +149,12 @@ fn load_for_server(args: &flags::ServeArgs) -> Result<Loaded, ConfigError> {
 }
 
 /// Loads a server's configuration for a command that starts no server, and reports the flags that it does not use.
-fn load_for_tool(tool: Tool, line: CommandLine<'_>) -> Result<Config, ConfigError> {
+fn load_for_tool(tool: Tool, line: CommandLine<'_>) -> Result<Loaded, ConfigError> {
     // `init` and `recover` prepare a server, so they reject the listen addresses that its start would reject.
     let skips_listen_checks = !matches!(tool, Tool::Init | Tool::Recover);
     let loaded = kvd_config::load(&CommandLine { skips_listen_checks, ..line })?;
     print_warnings(tool.unused_flags(&loaded));
-    Ok(loaded.config)
+    Ok(loaded)
 }
 
 /// Loads the configuration with `load`, returns it with the server selection, and reports the options that `--listen`

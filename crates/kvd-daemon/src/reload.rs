@@ -144,6 +144,7 @@ impl Reload {
             .extend(current.shared_settings.into_iter().filter(|(name, _)| name.starts_with("memory.")));
         config.admin_token_file = current.admin_token_file;
         config.tokens = current.tokens;
+        config.is_auth_disabled = current.is_auth_disabled;
         config.stop_timeout = current.stop_timeout;
         config.tls = current.tls;
         config.listed_settings = current.listed_settings;

@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use kvd_config::{AvailableMemory, Config, LogFormat};
+use kvd_config::{AvailableMemory, Config, ConfigError, Loaded, LogFormat};
 use kvd_server::CannotListen;
 use kvd_store::End;
 use tracing::{error, info, warn};
 
 use crate::config_source::ConfigSource;
-use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, address_conflict_hint, close_inherited};
+use crate::daemon::{
+    ANOTHER_DIR, Instance, Launch, PidFile, Ready, address_conflict_hint, check_safeguards, close_inherited,
+};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
-use crate::{load_for_server, logging, notify, print_line, progress, tuning};
+use crate::{EXIT_CONFIG, load_for_server, logging, notify, print_line, progress, tuning};
 
 /// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -48,11 +50,11 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
 
     let source = Arc::new(ConfigSource::new(args, dir, &loaded, launch));
     let reload = Reload::new(Arc::clone(&source), &loaded, logging, log.clone());
-    Ok(match run(&loaded.config, &reload, number, &source, log.as_deref()) {
+    Ok(match run(&loaded, &reload, number, &source, log.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error!("{error:#}");
-            ExitCode::FAILURE
+            if error.is::<ConfigError>() { ExitCode::from(EXIT_CONFIG) } else { ExitCode::FAILURE }
         }
     })
 }
@@ -66,12 +68,13 @@ fn log_path(config: &Config, number: u32) -> PathBuf {
 
 /// Locks the pid file and runs the server. For a daemon, `number` is the instance number, and `log` the log file.
 fn run(
-    config: &Config,
+    loaded: &Loaded,
     reload: &Reload,
     number: Option<u32>,
     source: &ConfigSource,
     log: Option<&Path>,
 ) -> anyhow::Result<()> {
+    let config = &loaded.config;
     let instance = Instance::create(&config.data_dir, ANOTHER_DIR)?;
     let (instance, pid_file) = match (config.durability, number) {
         (Some(_), _) => (instance.clone(), PidFile::acquire(&instance)?),
@@ -80,6 +83,7 @@ fn run(
     };
     let pid_file = Arc::new(pid_file);
     source.attach(&instance);
+    check_safeguards(loaded)?;
 
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
         warn!("{warning}");

@@ -30,8 +30,10 @@ impl Tool {
     pub(crate) fn unused_flags(self, loaded: &Loaded) -> Vec<String> {
         let not_saved = "saves no settings: pass the server's flags to `kvd start`";
         let (command, used, reason): (_, &[&str], _) = match self {
-            Tool::Init => ("cluster init", &["cluster.partitions"], not_saved),
-            Tool::Recover => ("cluster recover", &[], not_saved),
+            Tool::Init => {
+                ("cluster init", &["cluster.partitions", "history.deleted_keys", "history.versions"], not_saved)
+            }
+            Tool::Recover => ("cluster recover", &["history.deleted_keys", "history.versions"], not_saved),
             Tool::Drain => {
                 ("cluster drain", &["cluster.address", "cluster.listen", "cluster.nodes"], "only contacts the node")
             }

@@ -92,6 +92,14 @@ impl Archive {
         self.segments.last().is_some_and(|(_, header)| header.format >= crate::FORMAT_REPLICATED)
     }
 
+    /// Returns whether the store kept older versions of keys when it last ran. Only a snapshot shows this for a cluster member.
+    pub fn keeps_history(&self) -> bool {
+        if self.is_replicated() {
+            return self.snapshots.last().is_some_and(|snapshot| snapshot.past().is_some());
+        }
+        self.segments.last().is_some_and(|(_, header)| header.format == crate::FORMAT_HISTORY)
+    }
+
     /// Returns the time of the store's first record in ms since the Unix epoch, or `None` if it has been purged.
     pub fn created_ms(&mut self) -> Result<Option<u64>, Error> {
         let mut time_ms = None;

@@ -213,6 +213,7 @@ async fn load_store<'s>(
 
     // Apply the memory settings to the store, because the cluster may have overridden them while the store was loading.
     server.change_settings(|_| {});
+    server.save_overrides_or_warn();
     backend.start_threads(&backend.config)?;
     Ok(Some(backend))
 }
@@ -298,7 +299,7 @@ impl Running<'_> {
 }
 
 fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Backend> {
-    let config = &server.config;
+    let config = &restore_overrides(server)?;
     let weak = Arc::downgrade(server);
     let on_entries: OnEntries = Box::new(move |entries| {
         // Upgrading the weak reference fails only after the server has stopped.
@@ -310,6 +311,29 @@ fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow
 
     let wait_for_network = &|runtime: &Runtime| runtime.block_on(network_wait::before_joining(config, show));
     Backend::open(config, OpenHooks { buffers: &kvd_store::BUFFERS, show, on_entries, wait_for_network })
+}
+
+/// Applies the stored settings from CONFIG SET, and returns the configuration with which to load the store.
+fn restore_overrides(server: &ServerState) -> anyhow::Result<Config> {
+    let mut config = server.config.clone();
+    // A joining server takes its overrides from the cluster.
+    if !config.cluster.join.is_empty() || !config.cluster.nodes.is_empty() {
+        return Ok(config);
+    }
+
+    let entries = kvd_store::read_overrides(&config)?;
+    server.override_settings(&entries);
+    let settings = server.live_settings();
+    for (name, value) in settings.overrides() {
+        info!("{name} is {value:?}, because CONFIG SET overrides the configuration");
+    }
+
+    // CONFIG SET can also lower the limit below the size of the data.
+    if kvd_store::overrides_memory(&entries) {
+        config.memory = settings.current().memory.clone();
+        config.loading_bytes_max = config.oversized_bytes_max().max(config.memory.bytes_max());
+    }
+    Ok(config)
 }
 
 /// Drains the workers and closes the store. Returns `next` unless that fails.

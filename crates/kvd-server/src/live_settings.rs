@@ -122,6 +122,11 @@ impl LiveSettings {
         &self.current
     }
 
+    /// Returns the values from CONFIG SET, by the name of the setting.
+    pub(crate) fn overrides(&self) -> &BTreeMap<&'static str, String> {
+        &self.overrides
+    }
+
     /// Returns the limit for all request bodies together.
     pub(crate) fn inbound_bytes_max(&self) -> usize {
         self.uncapped_inbound_bytes_max.min(self.current.memory.inbound_bytes_max())
@@ -158,7 +163,7 @@ impl LiveSettings {
             if text.eq_ignore_ascii_case(DEFAULT) {
                 self.overrides.remove(setting.name);
             } else if let Err(reason) = (setting.set)(&mut self.current, &text) {
-                error!("this version cannot apply the cluster's {} setting: {reason}", setting.redis_name);
+                error!("this version cannot apply the stored {} setting: {reason}", setting.redis_name);
                 if !setting.keeps_last_valid {
                     self.overrides.remove(setting.name);
                 }

@@ -20,6 +20,7 @@ use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::activity::{Activity, Recorder};
 use crate::contention::ContentionQueue;
@@ -45,6 +46,8 @@ pub(crate) struct ServerState {
     /// The settings as `GET /v1/admin/settings` lists them. Reloads update them.
     pub(crate) listed_settings: Mutex<Vec<SettingEntry>>,
     live_settings: Mutex<LiveSettings>,
+    /// Orders the writes of the overrides to the data directory.
+    saving_overrides: Mutex<()>,
     /// The REST listen addresses, which are always valid in a Host header.
     listen_hosts: Vec<String>,
     /// The RESP listeners, with the ports that they are bound to.
@@ -126,6 +129,7 @@ impl ServerState {
             config: config.clone(),
             listed_settings: Mutex::new(config.listed_settings.clone()),
             live_settings: Mutex::new(LiveSettings::new(config)),
+            saving_overrides: Mutex::default(),
             auth: Auth::new(&hosts(&listen_hosts, tls.as_ref()), config)?,
             listen_hosts,
             contention: ContentionQueue::default(),
@@ -196,6 +200,7 @@ impl ServerState {
         self.tls.store(tls.map(Arc::new));
         locked(&self.listed_settings).clone_from(&config.listed_settings);
         self.change_settings(|settings| settings.reload(config, self.member().is_some()));
+        self.save_overrides_or_warn();
         if let Some(backend) = self.backend.get() {
             backend.adopt(config);
         }
@@ -210,6 +215,26 @@ impl ServerState {
     /// Applies the settings in `entries` that were overridden with CONFIG SET.
     pub(crate) fn override_settings(&self, entries: &ReplicatedEntries) {
         self.change_settings(|settings| settings.adopt(entries));
+    }
+
+    /// Stores the overrides of a loaded standalone server in its data directory. Blocks while it writes any changes.
+    pub(crate) fn save_overrides(&self) -> anyhow::Result<()> {
+        let is_standalone = self.backend.get().is_some_and(|backend| backend.member().is_none());
+        if !is_standalone || self.config.durability.is_none() {
+            return Ok(());
+        }
+
+        let _saving = locked(&self.saving_overrides);
+        let overrides = self.live_settings().overrides().clone();
+        let settings = locked(&self.listed_settings).clone();
+        kvd_store::write_overrides(&self.config.data_dir, &overrides, &settings)
+    }
+
+    /// Stores the overrides after the configuration has replaced some of them. A full disk must not fail a start or a reload.
+    pub(crate) fn save_overrides_or_warn(&self) {
+        if let Err(error) = self.save_overrides() {
+            warn!("an earlier value from CONFIG SET can return at the next start: {error:#}");
+        }
     }
 
     pub(crate) fn live_settings(&self) -> MutexGuard<'_, LiveSettings> {
@@ -235,6 +260,12 @@ impl ServerState {
         self.channels.mailboxes.set_memory_bytes_max(memory.bytes_max());
         if let Some(backend) = self.backend.get() {
             backend.set_memory(memory);
+        }
+
+        // Authentication changes only with a reload or a replicated entry, and this function runs after both.
+        if let Some(member) = self.member() {
+            let authentication = if self.auth.current().requires_auth() { "required" } else { "off" };
+            member.cluster().set_shared_settings([("authentication".to_owned(), authentication.to_owned())]);
         }
     }
 

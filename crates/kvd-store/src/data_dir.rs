@@ -20,6 +20,12 @@ pub(crate) const READ_ONLY_FILE: &str = "read-only";
 /// The file that holds the function libraries of a standalone server.
 pub(crate) const LIBRARIES_FILE: &str = "libraries";
 
+/// The file that holds a standalone server's settings from CONFIG SET.
+pub(crate) const OVERRIDES_FILE: &str = "overrides.toml";
+
+/// The marker of a member whose cluster has replicated a token.
+pub const TOKENS_REQUIRED_FILE: &str = "cluster.tokens-required";
+
 /// The file that holds the newest timelines of a standalone server.
 pub(crate) const TIMELINES_FILE: &str = "timelines";
 
@@ -54,7 +60,7 @@ pub(crate) fn has_file(disk: &dyn Disk, suffix: &str) -> anyhow::Result<bool> {
 }
 
 /// Returns the node's data directory and the partition, if `dir` is the directory of a replica.
-pub(crate) fn replica_of(dir: &Path) -> Option<(PathBuf, u16)> {
+pub fn replica_of(dir: &Path) -> Option<(PathBuf, u16)> {
     let is_inside = |dir: &PathBuf| dir.parent().is_some_and(|parent| parent.ends_with(PARTITIONS_DIR));
     let dir = std::path::absolute(dir).ok().filter(is_inside).or_else(|| dir.canonicalize().ok().filter(is_inside))?;
     Some((dir.parent()?.parent()?.to_owned(), dir.file_name()?.to_str()?.parse().ok()?))

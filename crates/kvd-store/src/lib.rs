@@ -14,6 +14,7 @@
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard`, `audit` | Tokens, permissions and the audit log |
 //! | `libraries`, `library_admin` | Function libraries, and their changes |
+//! | `overrides` | The stored settings from CONFIG SET of a standalone server |
 //! | `budget` | The memory that clients make the server hold |
 //! | `timing` | Histograms, and the durations of fsyncs, Raft commits and snapshots |
 //! | `data_dir`, `damage` | File names in the data directory, and advice on damaged files |
@@ -39,6 +40,7 @@ mod library_admin;
 mod local;
 mod offline;
 mod offline_export;
+mod overrides;
 mod partitioned;
 mod pressure;
 mod replicated;
@@ -72,7 +74,9 @@ pub use self::budget::{Budget, BudgetStats, STALLED_TIMEOUT};
 pub use self::connections::Connections;
 pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
 pub use self::damage::explain_damage;
-pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data, secret_file};
+pub use self::data_dir::{
+    PARTITIONS_DIR, SECRET_FILE, TOKENS_REQUIRED_FILE, expects_cluster, has_data, replica_of, secret_file,
+};
 pub use self::error::StoreError;
 pub use self::file_changes::{Changed, FileChanges};
 pub use self::libraries::Libraries;
@@ -90,6 +94,7 @@ pub use self::local::transactions::{Arrival, Reservation};
 pub use self::local::wait_queue::{QueuedRequest, WaitQueue};
 pub use self::offline::OfflineDir;
 pub use self::offline_export::OfflineExport;
+pub use self::overrides::{overrides_memory, read_overrides, write_overrides};
 pub use self::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
 pub use self::partitioned::codec::resp_batch::{
     BatchEntry, BatchResponse, Published, RespBatch, ScriptCommand, WatchedKey,

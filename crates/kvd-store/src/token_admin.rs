@@ -81,10 +81,13 @@ pub fn check_token_file<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<
 
 /// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, an
 /// imported token has been revoked, the server is standalone, or there is no leader. Each token gets an audit line.
+///
+/// The first token turns authentication on for all members, so it must come from the server's owner.
 pub fn create_tokens<'a>(
     store: &'a Store,
     auth: &'a Auth,
     principal: &'a Principal,
+    is_owner: bool,
     text: &'a [u8],
 ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
     Box::pin(async move {
@@ -96,8 +99,13 @@ pub fn create_tokens<'a>(
         let tokens = tokens.map_err(StoreError::BadTokens)?;
 
         let authenticator = auth.current();
-        if !authenticator.requires_auth() {
-            let why = "this cluster does not require tokens: set security.tokens on all members first";
+        if authenticator.is_disabled {
+            let why = "security.tokens is \"none\" on this member: remove that setting, and run `kvd reload`";
+            return Err(StoreError::MembersUnchanged(why.to_owned()));
+        }
+        if !authenticator.requires_auth() && !is_owner {
+            let why =
+                "this cluster does not require tokens: create the first token with `kvd token create` on a member";
             return Err(StoreError::MembersUnchanged(why.to_owned()));
         }
         if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {

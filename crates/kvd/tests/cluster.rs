@@ -388,6 +388,16 @@ fn three_members_replicate_and_survive_leader_failure() {
     );
     assert!(output.contains("hello"), "{output}");
 
+    // One token protects all its members, also after a restart.
+    fifth.run(
+        "kvd cluster try && secret=$(kvd token create ops --admin) && kvd cluster try --stop && kvd cluster try
+        for port in 7480 7481 7482; do
+            kvcli --url 127.0.0.1:$port get greeting && exit 1
+            until KVD_TOKEN=$secret kvcli --url 127.0.0.1:$port get greeting; do :; done
+        done
+        kvd cluster try --stop",
+    );
+
     // Its ports are fixed, so it asks the user to stop a server that uses one of them.
     fifth.run("kvd start --data-dir other");
     let error = fifth.run_failing("kvd cluster try");

@@ -163,10 +163,12 @@ fn assert_evicts_its_excess(server: &Server) {
 #[test]
 fn a_cache_above_its_limit_starts_and_evicts() {
     for (flags, saves) in [(CACHE, false), (CACHE, true), (VOLATILE, false), (VOLATILE, true)] {
-        let mut server = Server::start_with(&flags);
+        let mut server = Server::start_with(&["--max-memory", "8MiB", flags[2], flags[3]]);
         outgrow_the_configured_limit(&server, saves);
         assert!(server.stop().success());
 
+        // A new configured limit replaces the override.
+        server.launch_mut().args = flags.map(Into::into).into();
         server.restart();
         assert!(server.log().contains("keys will be evicted"), "{}", server.log());
         assert_evicts_its_excess(&server);

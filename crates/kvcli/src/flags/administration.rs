@@ -43,8 +43,8 @@ pub(crate) enum ClientsAction {
 /// These settings can change: memory.max, memory.policy, resp.notify, slow_log.threshold and slow_log.entries_max.
 /// The names of redis.conf also work, with Redis's values. The command needs an admin token.
 ///
-/// A cluster applies a change on all members and keeps it across restarts. On a standalone server, a change lasts until
-/// the server stops. To keep it, or to change another setting, edit kvd.toml and run `kvd reload` on the server.
+/// A change survives restarts unless the server runs in memory, and a cluster applies it on all members. To change
+/// another setting, edit kvd.toml and run `kvd reload` on the server.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -75,15 +75,9 @@ pub(super) fn set(connection: &Connection, output: &mut Output, name: &str, valu
         _ if value == "default" => None,
         kind => kind.to_redis(value)?,
     };
-    let is_standalone = connection.client.cluster()?.members.is_empty();
     run(connection, &["CONFIG", "SET", setting.redis_name, redis_value.as_deref().unwrap_or(value)])?;
 
-    if is_standalone && value != "default" {
-        output.note(format_args!(
-            "ok: the change lasts until the server stops; to keep it, set {} in kvd.toml",
-            setting.name
-        ))?;
-    } else if output.view.is_human_readable() {
+    if output.view.is_human_readable() {
         output.note("ok")?;
     }
     Ok(Exit::Ok)

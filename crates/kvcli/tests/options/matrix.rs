@@ -91,7 +91,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("clients", "aaaaw w.. w. w .."),
     ("clients close 1", "aaaaw w.. ww w ww"),
     ("config get", "aaaaw waa rr w .."),
-    ("config set memory.max 1GiB", "aaaaw w.. .. w ww"),
+    ("config set memory.max 1GiB", "aaaaw waa rr w ww"),
     ("member lead 1", "aaaaw w.. ww w ww"),
     ("snapshot", "aaaaw w.. w. w ww"),
     ("login MOCK", "w.... .w. w. w ww"),

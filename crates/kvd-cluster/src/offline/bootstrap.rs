@@ -16,16 +16,18 @@ use crate::protocol::control::{
 use crate::protocol::entry::from_log;
 use crate::protocol::layout::Layout;
 use crate::protocol::libraries::LibraryHistory;
+use crate::protocol::replicated::ReplicatedEntries;
 use crate::raft::applier::LogApplier;
 
 /// Converts a standalone store into the first member of a new cluster, keeping its keys, revisions and epoch. After an
 /// error, the store can still start standalone and the conversion can be retried.
 pub fn bootstrap(disk: &Arc<dyn Disk>, config: Config, options: Options, peer: Peer, now_ms: u64) -> Result<(), Error> {
-    bootstrap_with_libraries(None, disk, config, options, peer, now_ms)
+    bootstrap_with(ClusterMetadata::default(), disk, config, options, peer, now_ms)
 }
 
-/// Works like [`bootstrap`] for a store that may have function libraries, in their replicated form.
-pub fn bootstrap_with_libraries(
+/// Works like [`bootstrap`] for a store that may have settings from CONFIG SET and function libraries, in their replicated form.
+pub fn bootstrap_with_entries(
+    settings: ReplicatedEntries,
     libraries: Option<&str>,
     disk: &Arc<dyn Disk>,
     config: Config,
@@ -33,9 +35,9 @@ pub fn bootstrap_with_libraries(
     peer: Peer,
     now_ms: u64,
 ) -> Result<(), Error> {
-    let mut metadata = ClusterMetadata::default();
+    let mut metadata = ClusterMetadata { entries: settings, ..ClusterMetadata::default() };
     if let Some(text) = libraries {
-        metadata.entries = LibraryHistory::default().propose(0, text);
+        metadata.entries.extend(LibraryHistory::default().propose(0, text));
         metadata.level = LIBRARIES_LEVEL;
     }
     bootstrap_with(metadata, disk, config, options, peer, now_ms)
@@ -45,13 +47,15 @@ pub fn bootstrap_with_libraries(
 /// layout.
 pub fn bootstrap_nodes(
     partitions: Partitions,
+    settings: ReplicatedEntries,
     disk: &Arc<dyn Disk>,
     config: Config,
     options: Options,
     peer: Peer,
     now_ms: u64,
 ) -> Result<(), Error> {
-    let metadata = ClusterMetadata { layout: Some(Layout::first(partitions, FIRST)), ..ClusterMetadata::default() };
+    let layout = Some(Layout::first(partitions, FIRST));
+    let metadata = ClusterMetadata { layout, entries: settings, ..ClusterMetadata::default() };
     bootstrap_with(metadata, disk, config, options, peer, now_ms)
 }
 

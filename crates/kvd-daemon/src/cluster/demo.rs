@@ -41,6 +41,11 @@ impl Member {
     }
 }
 
+/// Returns the data directories of the members, relative to the directory in which the demo was started.
+pub(crate) fn demo_dirs() -> [PathBuf; 3] {
+    MEMBERS.map(Member::dir)
+}
+
 /// Starts the members that are not running, and prints the addresses of all members.
 pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
     if env::var_os("KVD_CONFIG").is_some_and(|file| Path::new(&file).is_file()) {
@@ -93,6 +98,7 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
   kvcli --url http://127.0.0.1:7482 get greeting
   kvcli status
 The web console is at http://127.0.0.1:7481/ui/
+To require a token on all members, run `kvd token create NAME --admin`
 Stop the cluster with `kvd cluster try --stop`",
     )?;
     if first.dir().join(PARTITIONS_DIR).exists() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use kvd_cluster::{NodeState, Probe, Purpose};
-use kvd_config::{Config, ConfigError, member_address_error};
+use kvd_config::{Config, ConfigError, Loaded, member_address_error};
 use kvd_files::{AtomicFile, expand};
 use kvd_store::tokens::secret::new_secret;
 use kvd_store::{cluster_links, init_cluster, init_first_node, secret_file};
@@ -21,7 +21,7 @@ use rustix::process::geteuid;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::daemon::{Instance, PidFile};
+use crate::daemon::{Instance, PidFile, Safeguards};
 use crate::service_group::{grant_read, service_group};
 use crate::{note, print_line};
 
@@ -31,7 +31,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initializes the first member, and generates the cluster secret if there is none. Other members will connect to
 /// `address`.
-pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
+pub(crate) fn init(loaded: &Loaded, address: &str) -> anyhow::Result<ExitCode> {
+    let config = &loaded.config;
     let partitions = Partitions::new(config.cluster.partitions);
     if config.durability.is_none() {
         let why = "a cluster member must persist its Raft votes and data on disk: remove --in-memory";
@@ -58,6 +59,7 @@ pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
     TcpListener::bind(&listen).with_context(|| format!("cannot listen on {listen} on this machine"))?;
     // The lock prevents a server from starting in this directory during initialization.
     let _lock = PidFile::acquire(&instance)?;
+    Safeguards::of_store(&config.data_dir)?.check_conversion(loaded, &config.data_dir)?;
     refuse_second_cluster(config, secret)?;
     if make_secret(secret)? && is_root {
         // The server may run as a user other than root, and must be able to read the secret.

@@ -5,7 +5,7 @@ mod init;
 mod recover;
 mod requests;
 
-pub(crate) use demo::{start_demo, stop_demo};
+pub(crate) use demo::{demo_dirs, start_demo, stop_demo};
 pub(crate) use init::{create_secrets, init};
 pub(crate) use recover::recover;
 pub(crate) use requests::{drain, shrink};

@@ -6,23 +6,27 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use kvd_config::{Config, ConfigError, member_address_error};
+use kvd_config::{Config, ConfigError, Loaded, member_address_error};
 use kvd_files::quoted;
 use kvd_store::{PARTITIONS_DIR, RecoveredNode, SECRET_FILE, recover_cluster, recover_node};
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
-use crate::daemon::{Instance, PidFile};
+use crate::daemon::{Instance, PidFile, Safeguards};
 use crate::{is_directory, note, print_line};
 
 /// Creates the data directory of the new cluster's first member, which listens at `address`. The data in `old` is kept.
-pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Result<ExitCode> {
+pub(crate) fn recover(loaded: &Loaded, old: &Path, address: &str) -> anyhow::Result<ExitCode> {
+    let config = &loaded.config;
     if let Some(why) = member_address_error(address) {
         return Err(ConfigError::new(why).into());
     }
     ensure!(is_directory(old)?, "{} is not a directory", old.display());
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside {}: choose another directory with --data-dir", old.display());
+
+    let safeguards = Safeguards::of_store(old)?;
+    safeguards.check_conversion(loaded, old)?;
 
     let owner = fs::metadata(old).context("cannot read the old data directory")?;
     let instance = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
@@ -37,6 +41,7 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
         chown(&config.data_dir, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
     }
     let _lock = PidFile::acquire(&instance)?;
+    safeguards.pass_to(&config.data_dir)?;
 
     let secret = old.join(SECRET_FILE);
     let new_secret = config.data_dir.join(SECRET_FILE);

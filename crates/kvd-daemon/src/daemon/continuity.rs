@@ -1,5 +1,6 @@
-//! Checks that a restart keeps a server's store and tokens. `kvd restart` runs this check in a child process, which has the
-//! flags, the environment and the working directory of the new server. It also runs for a killed server, and with `--force`.
+//! Checks that a restart keeps a server's store and safeguards. `kvd restart` runs this check in a child process, which has the
+//! flags, the environment and the working directory of the new server. It also runs for a killed or stopped server,
+//! and with `--force`.
 
 use std::path::Path;
 
@@ -10,17 +11,17 @@ use kvd_store::has_data;
 
 use super::ready::IN_MEMORY;
 use super::sources::is_same_file;
-use super::{Instance, Ready, Sources};
+use super::{Instance, Ready, Safeguards, Sources, check_safeguards};
 
-/// Fails if a server with this configuration would lose the directory or the tokens of `instance` by accident. Returns
-/// warnings about the changes that were made on purpose, by an edit of the server's own file.
+/// Fails if a server with this configuration would lose the directory or the safeguards of `instance` by accident.
+/// Returns warnings about the changes that were made on purpose, by an edit of the server's own file.
 pub(crate) fn check_continuity(
     loaded: &Loaded,
     is_file_named: bool,
     instance: &Instance,
 ) -> anyhow::Result<Vec<String>> {
     let config = &loaded.config;
-    let ready = Ready::read(instance)?.context("the server is no longer ready")?;
+    let ready = Ready::latest(instance)?.context("the server is no longer ready")?;
     let sources = ready.sources.as_ref();
 
     let is_read = |old: &Path| config.file.as_deref().is_some_and(|new| is_same_file(old, new));
@@ -64,15 +65,20 @@ pub(crate) fn check_continuity(
         sources.and_then(Sources::recorded_tokens_file).filter(|old| Some(*old) != config.tokens.as_deref())
     {
         let old = quoted(old);
-        if lost_file.is_some() || is_other_file && config.tokens.is_none() {
+        if config.is_auth_disabled {
+            warnings.push(format!("security.tokens is \"none\", so the server stops requiring the tokens in {old}"));
+        } else if lost_file.is_some() && config.tokens.is_some() {
             let consequence = format!("the new server would not require the tokens in {old}");
             return Err(refuse(&consequence, &format!("security.tokens to {old}")).into());
         }
-        if config.tokens.is_none() {
-            warnings
-                .push(format!("security.tokens is no longer set, so the server stops requiring the tokens in {old}"));
-        }
     }
+
+    // The first check also covers an in-memory server, and the second a change of the data directory.
+    Safeguards::of_server(&ready).check_start(loaded).map_err(|error| {
+        let cause = lost_file.map_or_default(|file| format!("{} no longer exists. ", file.display()));
+        ConfigError::new(format!("{error}\n{cause}To add flags, stop the server if it is running, and use `kvd start`"))
+    })?;
+    check_safeguards(loaded)?;
 
     warnings
         .extend(lost_file.map(|file| format!("{} no longer exists, so its settings no longer apply", file.display())));

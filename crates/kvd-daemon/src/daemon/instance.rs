@@ -99,6 +99,11 @@ impl Instance {
         self.file("ready")
     }
 
+    /// Returns the path of the last persistent server's ready file. All instances in a directory share it.
+    pub(super) fn last_file(&self) -> PathBuf {
+        self.dir.join("kvd.last")
+    }
+
     pub(crate) fn log_file(&self) -> PathBuf {
         self.file("log")
     }

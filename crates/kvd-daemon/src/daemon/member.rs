@@ -28,13 +28,19 @@ impl RunningServer {
     /// Returns the selected server, if it is running and ready.
     pub(crate) fn find(config: &Config, which: &ServerSelector) -> anyhow::Result<Option<RunningServer>> {
         for instance in which.find(config)? {
-            if running::holder(&instance)?.is_some()
-                && let Some(ready) = Ready::read(&instance)?
-            {
-                return Ok(Some(RunningServer { instance, ready }));
+            if let Some(server) = RunningServer::of(instance)? {
+                return Ok(Some(server));
             }
         }
         Ok(None)
+    }
+
+    /// Returns the server of `instance`, if it is running and ready.
+    pub(crate) fn of(instance: Instance) -> anyhow::Result<Option<RunningServer>> {
+        if running::holder(&instance)?.is_none() {
+            return Ok(None);
+        }
+        Ok(Ready::read(&instance)?.map(|ready| RunningServer { instance, ready }))
     }
 
     pub(crate) fn is_member(&self) -> bool {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kvd.pid` | the process ID; the lock on this file shows that the server is running |
 //! | `kvd.ready` | the addresses and launch parameters as JSON, written once the server is ready |
+//! | `kvd.last` | the ready file of the last persistent server, once that server has stopped |
 //! | `kvd.admin.sock` | an owner-only socket that serves REST without tokens or TLS |
 //! | `kvd.log` | the standard error of a background server |
 //!
@@ -22,9 +23,11 @@ mod own_settings;
 mod pidfile;
 mod preflight;
 mod ready;
+mod recorded_safeguards;
 mod reload;
 mod restart;
 mod running;
+mod safeguards;
 mod selector;
 mod sources;
 mod start;
@@ -42,8 +45,10 @@ pub(crate) use own_settings::OwnSettings;
 pub(crate) use pidfile::PidFile;
 pub(crate) use preflight::{PreflightArgs, preflight};
 pub(crate) use ready::Ready;
+pub(crate) use recorded_safeguards::check_safeguards;
 pub(crate) use reload::{reload, reload_running};
 pub(crate) use restart::restart;
+pub(crate) use safeguards::Safeguards;
 pub(crate) use selector::ServerSelector;
 pub(crate) use sources::{Sources, is_from_file};
 pub(crate) use start::start;

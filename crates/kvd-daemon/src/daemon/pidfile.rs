@@ -16,8 +16,8 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::Instance;
 use super::running::{describe_path, holder};
+use super::{Instance, Ready};
 
 /// An exclusive lock on a data directory, released on drop or process exit.
 ///
@@ -27,7 +27,7 @@ pub(crate) struct PidFile {
     /// The open file that holds the lock.
     file: File,
     path: PathBuf,
-    ready_path: PathBuf,
+    instance: Instance,
     /// The ready file left by a killed server, which `kvd restart` needs. It is restored if this start fails.
     previous_ready: Option<Vec<u8>>,
 }
@@ -70,11 +70,10 @@ impl PidFile {
             written => written.with_context(|| format!("cannot write {}", path.display()))?,
         }
 
-        let ready_path = instance.ready_file();
-        let previous_ready = fs::read(&ready_path).ok();
+        let previous_ready = fs::read(instance.ready_file()).ok();
         // Remove the stale ready file, which lists the previous server's addresses.
-        remove_if_present(&ready_path)?;
-        Ok(PidFile { file, path, ready_path, previous_ready })
+        retire_ready_file(instance)?;
+        Ok(PidFile { file, path, instance: instance.clone(), previous_ready })
     }
 }
 
@@ -83,11 +82,13 @@ impl Drop for PidFile {
         if self.is_replaced() {
             return;
         }
+        let ready_path = self.instance.ready_file();
         let ended = match &self.previous_ready {
             // This server never became ready, so restore the previous ready file for the next `kvd restart`.
-            Some(previous_ready) if !self.ready_path.exists() => fs::write(&self.ready_path, previous_ready)
-                .with_context(|| format!("cannot write {}", self.ready_path.display())),
-            _ => remove_if_present(&self.ready_path),
+            Some(previous_ready) if !ready_path.exists() => {
+                fs::write(&ready_path, previous_ready).with_context(|| format!("cannot write {}", ready_path.display()))
+            }
+            _ => retire_ready_file(&self.instance),
         };
         for error in [ended, remove_if_present(&self.path)].into_iter().filter_map(Result::err) {
             tracing::warn!("{error:#}");
@@ -127,6 +128,15 @@ fn is_at(file: &File, path: &Path) -> std::io::Result<bool> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// Removes the ready file. That of a persistent server is kept under another name, because the next start needs its settings.
+fn retire_ready_file(instance: &Instance) -> anyhow::Result<()> {
+    let path = instance.ready_file();
+    if Ready::of_persistent(instance).is_none() {
+        return remove_if_present(&path);
+    }
+    fs::rename(&path, instance.last_file()).with_context(|| format!("cannot rename {}", path.display()))
 }
 
 fn remove_if_present(path: &Path) -> anyhow::Result<()> {

@@ -199,27 +199,25 @@ fn check_member_address(config: &Config, old: &Predecessor<'_>) -> anyhow::Resul
     Ok(())
 }
 
-/// Checks that the data can be loaded, if the limit for loading is below the limit that is in effect now.
+/// Checks that the data can be loaded. It can exceed even the current limit, if that was lowered.
 fn check_memory(config: &Config, old: &Predecessor<'_>) -> anyhow::Result<()> {
     let Some(StatsAnswer { memory, .. }) = old.get("/v1/stats") else { return Ok(()) };
-    let may_be_oversized = old.ready.policy == CLUSTER || config.memory.policy != MemoryPolicy::Reject;
+    let is_overridden = kvd_store::overrides_memory(&kvd_store::read_overrides(config)?);
+    let may_be_oversized = is_overridden || old.ready.policy == CLUSTER || config.memory.policy != MemoryPolicy::Reject;
     let bytes_max = if may_be_oversized { config.oversized_bytes_max() } else { config.loading_bytes_max };
-    if bytes_max >= memory.limit.unwrap_or(u64::MAX) {
-        return Ok(());
-    }
 
     // The start leaves out the history if it does not fit.
     let needed = memory.used.saturating_sub(memory.history + memory.retired + memory.buffers);
     ensure!(
         needed <= tolerated_bytes(bytes_max),
         "the data uses {needed} bytes of memory and may not fit, because the limit after the restart would be {}. Raise \
-         memory.max, or delete keys: CONFIG SET does not apply to the start. To change --max-memory, use `kvd stop` and \
+         memory.max, or delete keys. To change --max-memory, use `kvd stop` and \
          `kvd start`",
         config.memory.bytes_max()
     );
 
     // The files can still describe an earlier state with more data, which would not fit while they are replayed.
-    if !may_be_oversized {
+    if !may_be_oversized && bytes_max < memory.limit.unwrap_or(u64::MAX) {
         let path = "/v1/admin/snapshot?wait=true";
         let response =
             send_request_within(SNAPSHOT_TIMEOUT, old.instance, &old.ready, Method::POST, path, Bytes::new())?;

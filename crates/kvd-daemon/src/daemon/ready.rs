@@ -3,25 +3,26 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use kvd_config::Address;
 use kvd_files::{quoted, sync_dir};
+use kvd_journal::make_for_owner;
 use kvd_rest::console;
 use kvd_server::Started;
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, Launch, Sources};
+use super::{Instance, Launch, Safeguards, Sources};
 
 /// The persistence policy name of an in-memory server.
 pub(super) const IN_MEMORY: &str = "in-memory";
 
 /// A description of a ready server. With `--log-format json`, the startup line is this struct as JSON.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ready {
     pub(crate) version: String,
     pub(crate) pid: u32,
@@ -54,6 +55,9 @@ pub(crate) struct Ready {
     /// The server's configuration files. Absent on the startup line, and for a server of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sources: Option<Sources>,
+    /// The settings that the next start must not omit. Absent on the startup line, and for a server of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) safeguards: Option<Safeguards>,
 }
 
 impl Ready {
@@ -75,6 +79,7 @@ impl Ready {
             ready_at_ms: now.as_millis() as u64,
             launch: None,
             sources: None,
+            safeguards: None,
         }
     }
 
@@ -127,22 +132,63 @@ impl Ready {
 
     /// Atomically writes the ready file that [`Ready::read`] reads.
     pub(crate) fn write(&self, instance: &Instance) -> anyhow::Result<()> {
-        let path = instance.ready_file();
+        self.write_to(&instance.ready_file(), instance)
+    }
+
+    /// Atomically writes the file that [`Ready::of_store`] reads while no server is running.
+    pub(super) fn write_as_last(&self, instance: &Instance) -> anyhow::Result<()> {
+        self.write_to(&instance.last_file(), instance)
+    }
+
+    fn write_to(&self, path: &Path, instance: &Instance) -> anyhow::Result<()> {
         let written = path.with_extension("ready.new");
         let json = serde_json::to_string(self)?;
         // Sync before renaming, so that `kvd restart` can use the file after a power failure.
-        File::create(&written)
+        make_for_owner(&written, 0o644)
+            .and_then(|()| File::create(&written))
             .and_then(|mut file| file.write_all(json.as_bytes()).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&written, &path))
+            .and_then(|()| fs::rename(&written, path))
             .and_then(|()| sync_dir(instance.dir()))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Reads the ready file. Returns `None` if it does not exist, as before the server is ready.
     pub(crate) fn read(instance: &Instance) -> anyhow::Result<Option<Ready>> {
-        let path = instance.ready_file();
+        Ready::read_from(&instance.ready_file())
+    }
+
+    /// Reads the ready file of a running or killed server, or else that of the last persistent server in its directory.
+    pub(super) fn latest(instance: &Instance) -> anyhow::Result<Option<Ready>> {
+        match Ready::read(instance)? {
+            None => Ready::of_store(instance),
+            ready => Ok(ready),
+        }
+    }
+
+    /// Reads the ready file of the last server of the store in this directory, which may be running, killed or stopped.
+    pub(super) fn of_store(instance: &Instance) -> anyhow::Result<Option<Ready>> {
+        if let Some(ready) = Ready::of_persistent(instance) {
+            return Ok(Some(ready));
+        }
+        Ready::read_from(&instance.last_file()).map_err(|error| {
+            let advice = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+                Some(ErrorKind::PermissionDenied) => {
+                    "Make the user that runs kvd the owner of the directory and its files"
+                }
+                _ => "To continue without a check for omitted settings, remove that file",
+            };
+            anyhow!("{error:#}. {advice}")
+        })
+    }
+
+    /// Returns the ready file if a persistent server has written it. An unreadable file is stale, and the next start removes it.
+    pub(super) fn of_persistent(instance: &Instance) -> Option<Ready> {
+        Ready::read(instance).ok()?.filter(|ready| ready.policy != IN_MEMORY)
+    }
+
+    fn read_from(path: &Path) -> anyhow::Result<Option<Ready>> {
         let context = || format!("cannot read {}", path.display());
-        match fs::read(&path) {
+        match fs::read(path) {
             Ok(json) => serde_json::from_slice(&json).map(Some).with_context(context),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(context),

@@ -26,24 +26,7 @@ pub(crate) fn restart(own: &OwnSettings<'_>, which: &ServerSelector, ending: &St
     };
     let dir = quoted(instance.dir());
     let Some(pid) = running(&instance)? else {
-        // A killed server leaves its launch parameters in the ready file.
-        let Some(parameters) = instance.recorded_launch() else {
-            // A user who forgot `--data-dir ./data` must not be advised to start an empty server.
-            if !which.is_dir_named && has_data(Path::new("data")) && !has_data(instance.dir()) {
-                bail!("{}\nnothing was done", instance.not_running_message());
-            }
-            bail!(
-                "{}\nnothing was done; start a server with `kvd start --data-dir {dir}`",
-                instance.not_running_message()
-            );
-        };
-        let new_file = Ready::read(&instance)?.and_then(|ready| own.new_file(&ready));
-        let parameters = switched(parameters, new_file);
-        parameters.check_dir(&instance)?;
-        parameters.check()?;
-        print_warnings(parameters.check_continuity(&instance).context("kvd was not started")?);
-        print_line("kvd was not running: starting it with its previous settings")?;
-        return relaunch(&instance, &parameters, own, new_file);
+        return start_again(&instance, own, which);
     };
 
     let Some(ready) = Ready::read(&instance)? else {
@@ -101,6 +84,38 @@ pub(crate) fn restart(own: &OwnSettings<'_>, which: &ServerSelector, ending: &St
     print_warnings(warnings);
     terminate(&instance, config, ending)?;
     relaunch(&instance, &parameters, own, new_file)
+}
+
+/// Starts a server that was killed or stopped, with the launch parameters that it has left in its directory.
+fn start_again(instance: &Instance, own: &OwnSettings<'_>, which: &ServerSelector) -> anyhow::Result<ExitCode> {
+    let not_running = instance.not_running_message();
+    let ready = if own.loaded.config.durability.is_some() { Ready::latest(instance)? } else { Ready::read(instance)? };
+    let Some(ready) = ready.filter(|ready| instance.has_same_dir(ready)) else {
+        // A user who forgot `--data-dir ./data` must not be advised to start an empty server.
+        if !which.is_dir_named && has_data(Path::new("data")) && !has_data(instance.dir()) {
+            bail!("{not_running}\nnothing was done");
+        }
+        bail!(
+            "{not_running}\nnothing was done, because no previous settings are recorded for this directory. Add any flags that \
+             the server needs, and start it with `kvd start --data-dir {}`",
+            quoted(instance.dir())
+        );
+    };
+
+    let new_file = own.new_file(&ready);
+    let Some(parameters) = ready.launch else {
+        bail!(
+            "{not_running}\nnothing was done, because the server last ran in the foreground: start it in the same way, for \
+             example with `systemctl start kvd`"
+        );
+    };
+
+    let parameters = switched(parameters, new_file);
+    parameters.check_dir(instance)?;
+    parameters.check()?;
+    print_warnings(parameters.check_continuity(instance).context("kvd was not started")?);
+    print_line("kvd was not running: starting it with its previous settings")?;
+    relaunch(instance, &parameters, own, new_file)
 }
 
 fn switched(parameters: Launch, new_file: Option<&Path>) -> Launch {

@@ -14,7 +14,7 @@ use kvd_platform::Process;
 use kvd_store::has_data;
 use rustix::process::Pid;
 
-use super::{ANOTHER_DIR, Instance, Launch, Ready, is_from_file, open_log, running};
+use super::{ANOTHER_DIR, Instance, Launch, Ready, check_safeguards, is_from_file, open_log, running};
 use crate::{note, print_line, print_warnings, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
@@ -49,6 +49,8 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     {
         bail!(instance.running_message(pid));
     }
+
+    check_safeguards(loaded)?;
 
     let instance = if loaded.config.durability.is_some() { instance } else { instance.skip_persistent() };
     // Skip `kvd start`. The remaining flags are also valid for `serve`.

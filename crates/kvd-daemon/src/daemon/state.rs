@@ -89,7 +89,7 @@ impl Instance {
     /// the data in memory.
     pub(super) fn lost_file(&self) -> Option<String> {
         // A server that is still starting may not have created its files yet.
-        Ready::read(self).ok()?.filter(|ready| ready.policy != IN_MEMORY)?;
+        Ready::of_persistent(self)?;
         // A node that has left its cluster has set its files aside.
         if kvd_store::is_rejoining(self.dir()) {
             return None;

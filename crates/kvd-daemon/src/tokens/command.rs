@@ -99,8 +99,8 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
             let is_last = tokens.len() == 1 && unlisted_admin.is_none();
             if is_last && !matches!(storage, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
-                    "{name} is the only token, and revoking it would lock out all clients: create another first, or \
-                     remove security.tokens from the configuration"
+                    "{name} is the only token, and revoking it would lock out all clients: create another first. To turn \
+                     authentication off, set security.tokens to \"none\" and restart the server"
                 );
             }
             storage.remove(tokens, name, config)?;
@@ -113,7 +113,11 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
             Ok(ExitCode::SUCCESS)
         }
         TokenStorage::File { path, .. } => reload_server(loaded, which, command, path),
-        TokenStorage::Cluster { path, .. } => {
+        TokenStorage::Cluster { member, path: None } => {
+            note(&format!("all members of the cluster of {} require a token", member.data_dir().display()));
+            Ok(ExitCode::SUCCESS)
+        }
+        TokenStorage::Cluster { path: Some(path), .. } => {
             // The cluster has already applied the token change, so the command succeeds even if updating the local
             // token file fails.
             note(&update_file(&storage, path, config));
@@ -272,7 +276,7 @@ fn list(storage: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> 
              tokens and omit newer ones. For the current list, run the command on a running member",
             path.display()
         ));
-    } else if let TokenStorage::Cluster { path, .. } = storage
+    } else if let TokenStorage::Cluster { path: Some(path), .. } = storage
         && admin_file.is_none()
         && let Some(warning) = stale_file_warning(path, &tokens)
     {

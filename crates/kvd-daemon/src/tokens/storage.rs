@@ -8,12 +8,13 @@ use http::Method;
 use kvd_config::{Config, Loaded};
 use kvd_files::make_shared_dir;
 use kvd_rest::authorization::UNCONFIRMED;
-use kvd_store::secret_file;
 use kvd_store::tokens::copy::stale_file_advice;
 use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text};
 use kvd_store::tokens::{ADMIN, Token};
+use kvd_store::{has_data, secret_file};
 
 use super::file_access::save_tokens;
+use crate::cluster::demo_dirs;
 use crate::daemon::{Instance, RunningServer, ServerSelector};
 use crate::print_warnings;
 use crate::settings_advice::new_config_file;
@@ -34,8 +35,8 @@ pub(super) enum TokenStorage {
     /// A running cluster. A change sent to one member is replicated to all.
     Cluster {
         member: Box<RunningServer>,
-        /// The member's tokens.toml.
-        path: PathBuf,
+        /// The member's tokens.toml, if it has one.
+        path: Option<PathBuf>,
     },
 }
 
@@ -73,8 +74,7 @@ impl TokenStorage {
     /// listing is allowed.
     pub(super) fn find(loaded: &Loaded, which: &ServerSelector, access: Access) -> anyhow::Result<TokenStorage> {
         let config = &loaded.config;
-        let is_named = which.is_dir_named || !which.listen.is_empty();
-        let running = if is_named || config.tokens.is_some() { RunningServer::find(config, which)? } else { None };
+        let running = find_server(loaded, which)?;
 
         // A running server may have been started with other flags, or another configuration file, than this command.
         let configured = match running.as_ref().and_then(RunningServer::sources) {
@@ -99,11 +99,14 @@ impl TokenStorage {
 
         let is_stopped_member = running.is_none() && is_member(config);
         let (path, usage) = match (configured, running) {
-            (Some(path), Some(member)) if member.is_member() => {
+            (path, Some(member)) if member.is_member() => {
                 return Ok(TokenStorage::Cluster { member: Box::new(member), path });
             }
             (Some(path), _) if is_stopped_member => (path, Usage::StoppedMember),
             (Some(path), _) => (path, Usage::Configured),
+            (None, _) if is_stopped_member && has_data(&config.data_dir) => {
+                (config.data_dir.join(FILE), Usage::StoppedMember)
+            }
             (None, running) => unconfigured(loaded, which, running.as_ref(), access)?,
         };
 
@@ -169,6 +172,25 @@ impl Listing {
     }
 }
 
+/// Returns the running server whose tokens the command uses. If no flag or setting selects a server or a token file, that is a
+/// member of the demo cluster in the working directory.
+fn find_server(loaded: &Loaded, which: &ServerSelector) -> anyhow::Result<Option<RunningServer>> {
+    let config = &loaded.config;
+    if which.is_dir_named || !which.listen.is_empty() || config.tokens.is_some() || is_member(config) {
+        return RunningServer::find(config, which);
+    }
+
+    let is_selected = which.is_in_memory_named || loaded.layers.settings().any(|(name, _)| name == "storage.dir");
+    if !is_selected {
+        for dir in demo_dirs() {
+            if let Some(member) = RunningServer::of(Instance::new(&std::path::absolute(dir)?))? {
+                return Ok(Some(member));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// Chooses the token file's path when `security.tokens` is not set. The file goes next to the server's configuration
 /// file. If a server selected with `--data-dir` or `--listen` has no configuration file, the token file goes in its
 /// data directory.
@@ -186,11 +208,6 @@ fn unconfigured(
     let data_dir = running.map(RunningServer::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
     if let (None, Some(dir)) = (config_file, data_dir) {
         let path = dir.join(FILE);
-        // The token file probably belongs to a stopped cluster member that was started with `--set
-        // security.tokens=PATH`.
-        if running.is_none() && path.exists() && is_member(&loaded.config) {
-            return Ok((path, Usage::StoppedMember));
-        }
         if access == Access::Change {
             Instance::create(dir, "choose another directory with --data-dir")?;
         }

@@ -36,6 +36,8 @@ pub(super) struct Caller<'a> {
     pub(super) headers: &'a Headers<'a>,
     pub(super) info: &'a ConnectionInfo,
     pub(super) account: &'a Arc<Account>,
+    /// Whether the client is on the private socket. Without tokens, its principal does not show that.
+    pub(super) is_owner: bool,
 }
 
 /// Executes an authorized request on the member `member_id`, or on this server if that is `None`.

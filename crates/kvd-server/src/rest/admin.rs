@@ -110,7 +110,7 @@ pub(super) async fn serve(
         RequestKind::CreateTokens => {
             let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
             charge.reserve(TOML_FACTOR * text.len()).await?;
-            create_tokens(store, &server.auth, &principal, &text).await.map(|()| builder.done())?
+            create_tokens(store, &server.auth, &principal, caller.is_owner, &text).await.map(|()| builder.done())?
         }
         RequestKind::Access => builder.access(store.read_only(&principal).await?.as_ref()),
         RequestKind::SetAccess => {

@@ -269,7 +269,12 @@ async fn answer_without_keys(
         connection.timing.discard();
     }
 
-    let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
+    let caller = Caller {
+        headers: &head.headers,
+        info: &client.info,
+        account: &connection.timer.account,
+        is_owner: client.is_owner(),
+    };
     let body = (incoming, &**connection.timer);
     let builder = &request.response_builder;
     match request.operation {

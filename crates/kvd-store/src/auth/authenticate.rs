@@ -3,8 +3,10 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
+use std::fs::File;
+use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,17 +14,21 @@ use anyhow::Context;
 use arc_swap::{ArcSwap, Cache};
 use kvd_cluster::ReplicatedEntries;
 use kvd_config::Config;
+use kvd_files::sync_dir;
 use kvd_rest::authorization::ClientCredentials;
 use kvd_rest::origin::HostAllowlist;
 use tokio::time::Instant;
+use tracing::error;
 
 use super::authorize::{AuthenticatedUser, Principal};
 use super::failures::AuthFailures;
 use super::guesses::GuessLimiter;
+use super::tokens::replicated::has_tokens;
 use super::tokens::secret::hash_secret;
 use super::tokens::{Token, Tokens};
 use crate::audit::{self, AuditSubject};
 use crate::auth::tokens::secret::Hash;
+use crate::data_dir::TOKENS_REQUIRED_FILE;
 use crate::util::{locked, wall_ms};
 
 /// The maximum time for which an authentication is cached. The system clock may have been changed since, which affects
@@ -32,9 +38,18 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The authentication state of a server, shared by all threads.
 pub struct Auth {
     current: Arc<ArcSwap<Authenticator>>,
-    /// The cluster's replicated entries. The lock also serializes updates of `current`.
-    replicated: Mutex<ReplicatedEntries>,
+    /// The lock also serializes updates of `current`.
+    replicated: Mutex<Replicated>,
+    data_dir: PathBuf,
     pub failures: AuthFailures,
+}
+
+/// What a member knows about its cluster's tokens.
+struct Replicated {
+    entries: ReplicatedEntries,
+    /// Whether the cluster has tokens, so that a member without a token file requires them too. A marker file keeps this
+    /// across a restart, because a member serves local reads from its snapshot before it has applied its log.
+    has_tokens: bool,
 }
 
 /// One thread's view of the current [`Authenticator`]. Reading it costs one atomic load, and writes no shared memory.
@@ -48,6 +63,8 @@ pub struct Authenticator {
     pub hosts: Arc<HostAllowlist>,
     /// The path of tokens.toml, if that file is meant to have all tokens.
     pub file: Option<PathBuf>,
+    /// Whether the configuration turns authentication off, even if the cluster has tokens.
+    pub(crate) is_disabled: bool,
     /// The tokens from the local file.
     file_tokens: Option<Arc<Tokens>>,
     /// The effective tokens, including the cluster's replicated changes. `None` if authentication is off.
@@ -70,7 +87,15 @@ impl Auth {
     /// a configured host is invalid or the token file cannot be read.
     pub fn new(own_hosts: &[String], config: &Config) -> anyhow::Result<Auth> {
         let current = Arc::new(ArcSwap::from_pointee(Authenticator::load(own_hosts, config)?));
-        Ok(Auth { current, replicated: Mutex::default(), failures: AuthFailures::default() })
+        let data_dir = config.data_dir.clone();
+        let has_tokens = config.durability.is_some() && data_dir.join(TOKENS_REQUIRED_FILE).exists();
+        let replicated = Mutex::new(Replicated { entries: ReplicatedEntries::new(), has_tokens });
+
+        let auth = Auth { current, replicated, data_dir, failures: AuthFailures::default() };
+        if has_tokens {
+            auth.replace(&auth.current(), &locked(&auth.replicated));
+        }
+        Ok(auth)
     }
 
     /// Loads the settings again, and changes nothing if that fails. Writes an audit line for each token that has changed.
@@ -85,23 +110,41 @@ impl Auth {
     /// Applies the tokens in the cluster's replicated entries.
     pub fn apply_replicated(&self, entries: &ReplicatedEntries) {
         let mut replicated = locked(&self.replicated);
-        replicated.clone_from(entries);
+        replicated.entries.clone_from(entries);
+        replicated.has_tokens |= has_tokens(entries);
+
+        if replicated.has_tokens
+            && let Err(error) = mark_tokens_required(&self.data_dir)
+        {
+            error!(
+                "cannot create {TOKENS_REQUIRED_FILE} in {}, so after a restart this member can serve local reads without a \
+                 token until it has caught up: {error}",
+                self.data_dir.display()
+            );
+        }
         self.replace(&self.current(), &replicated);
     }
 
     /// Calls `see` with the cluster's replicated entries. A standalone server has none.
     pub(crate) fn read_replicated<R>(&self, see: impl FnOnce(&ReplicatedEntries) -> R) -> R {
-        see(&locked(&self.replicated))
+        see(&locked(&self.replicated).entries)
     }
 
-    fn replace(&self, base: &Authenticator, replicated: &ReplicatedEntries) {
+    fn replace(&self, base: &Authenticator, replicated: &Replicated) {
         let previous = self.current();
-        let tokens = base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated));
+        let tokens = match &base.file_tokens {
+            Some(tokens) => Some(tokens.effective(&replicated.entries)),
+            None if replicated.has_tokens && !base.is_disabled => {
+                Some(Tokens::default().effective(&replicated.entries))
+            }
+            None => None,
+        };
 
         self.current.store(Arc::new(Authenticator {
             version: previous.version + 1,
             hosts: Arc::clone(&base.hosts),
             file: base.file.clone(),
+            is_disabled: base.is_disabled,
             file_tokens: base.file_tokens.clone(),
             exempt_hashes: tokens.as_ref().and_then(exempt_hashes),
             tokens,
@@ -162,8 +205,16 @@ impl Authenticator {
 
         let file_tokens = tokens.clone().map(Arc::new);
         let exempt_hashes = tokens.as_ref().and_then(exempt_hashes);
-        let guesses = Arc::default();
-        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, file_tokens, tokens, exempt_hashes, guesses })
+        Ok(Authenticator {
+            version: 0,
+            hosts: Arc::new(hosts),
+            file,
+            is_disabled: config.is_auth_disabled,
+            file_tokens,
+            tokens,
+            exempt_hashes,
+            guesses: Arc::default(),
+        })
     }
 
     /// Returns whether clients must authenticate.
@@ -218,6 +269,16 @@ impl Authenticator {
             || str::from_utf8(name)
                 .is_ok_and(|name| self.tokens.as_ref().is_some_and(|tokens| tokens.named(name).is_some()))
     }
+}
+
+/// Durably creates the marker file, unless it exists.
+fn mark_tokens_required(data_dir: &Path) -> io::Result<()> {
+    let path = data_dir.join(TOKENS_REQUIRED_FILE);
+    if path.exists() {
+        return Ok(());
+    }
+    File::create(path)?;
+    sync_dir(data_dir)
 }
 
 /// Writes an audit line for each token that a reload has added, changed or removed. Only the server's owner can change the files.

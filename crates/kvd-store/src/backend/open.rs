@@ -23,6 +23,7 @@ use crate::local::recovery::{Progress, is_oversized_cache, log_recovery, recover
 use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::local::storage::Storage;
 use crate::local::timeline_file;
+use crate::overrides::remove_overrides;
 use crate::partitioned::directory::init_first_node;
 use crate::partitioned::node::Node;
 use crate::replicated::bootstrap::{MemberOpener, NODES_SEGMENT_BYTES, init_cluster, refuse_wiped_member};
@@ -100,6 +101,8 @@ impl Backend {
         let joins = !config.cluster.join.is_empty();
 
         let open_member = |joins, clock: Clock| {
+            // The server may have run standalone before it joined.
+            remove_overrides(&config.data_dir)?;
             let libraries = Arc::<Libraries>::default();
             let replicated = Arc::clone(&libraries);
             let on_entries: OnEntries = Box::new(move |entries| {

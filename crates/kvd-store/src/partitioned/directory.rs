@@ -20,6 +20,7 @@ use crate::context::replica_epoch;
 use crate::damage::explain_damage;
 use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE, has_libraries};
 use crate::local::settings::{engine_config, member_engine_config, options};
+use crate::overrides::{read_overrides, remove_overrides};
 use crate::timing::open_timed_disk;
 use crate::util::{unless_missing, wall_ms};
 
@@ -150,5 +151,6 @@ pub fn init_first_node(config: &Config, address: &str, partitions: Partitions) -
     }
 
     // Create the node group last, so that an interrupted command can be repeated.
-    Ok(kvd_cluster::bootstrap_nodes(partitions, &disk, node_config, options, peer, wall_ms())?)
+    kvd_cluster::bootstrap_nodes(partitions, read_overrides(config)?, &disk, node_config, options, peer, wall_ms())?;
+    remove_overrides(&config.data_dir)
 }

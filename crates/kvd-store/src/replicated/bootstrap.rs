@@ -17,8 +17,9 @@ use crate::damage::explain_damage;
 use crate::data_dir::{has_file, secret_file};
 use crate::libraries::catalog::Catalog;
 use crate::libraries::stored::{read_libraries, replicated_text, write_libraries};
-use crate::local::settings::{engine_config, member_engine_config, options};
+use crate::local::settings::{member_engine_config, options};
 use crate::offline::open_restored;
+use crate::overrides::{read_overrides, remove_overrides};
 use crate::util::wall_ms;
 
 /// Fails if the cluster secret file exists but no join address is configured. This is called when the data directory is
@@ -51,22 +52,24 @@ pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
     );
 
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
-    let engine = engine_config(config, &Buffers::default())?;
+    let engine = member_engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let options = options(&engine, durability)?;
     let peer = Peer { address: address.to_owned() };
 
+    let settings = read_overrides(config)?;
     let catalog = read_libraries(&config.data_dir)?;
     let libraries = (!catalog.libraries().is_empty()).then(|| replicated_text(&catalog));
 
     let context = || format!("the data in {}", config.data_dir.display());
-    match kvd_cluster::bootstrap_with_libraries(libraries.as_deref(), &disk, engine, options, peer, wall_ms()) {
+    match kvd_cluster::bootstrap_with_entries(settings, libraries.as_deref(), &disk, engine, options, peer, wall_ms()) {
         Err(Error::Replicated { location }) => {
             bail!("{location} already belongs to a cluster member: start it with `kvd start`")
         }
         founded => founded.with_context(context)?,
     }
-    // The member's snapshot has the libraries now.
+    // The member's snapshot has the settings and the libraries now.
+    remove_overrides(&config.data_dir)?;
     write_libraries(&config.data_dir, &Catalog::default()).with_context(context)
 }
 

@@ -197,6 +197,7 @@ fn different_settings_raise_an_alarm_until_they_are_equal() {
     nodes[2].stop();
     let args = &mut nodes[2].launch_mut().args;
     args.truncate(args.len() - 4);
+    args.push("--history=0".to_owned());
     nodes[2].restart();
     become_redundant(&nodes);
 }

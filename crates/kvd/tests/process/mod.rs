@@ -16,6 +16,7 @@ mod discovery;
 mod live_settings;
 mod options;
 mod restart;
+mod safeguards;
 mod sandbox;
 mod side_by_side;
 mod throwaway;
@@ -313,7 +314,7 @@ fn signal_shuts_down_a_foreground_server_cleanly() {
             fs::read_dir(server.data_dir()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
         let mut files: Vec<String> = files.collect();
         files.sort();
-        assert_eq!(files, ["00000000000000000001.journal", "journal.lock", "timelines"]);
+        assert_eq!(files, ["00000000000000000001.journal", "journal.lock", "kvd.last", "timelines"]);
     }
 }
 

@@ -115,10 +115,14 @@ fn restart_never_loses_the_store_or_the_tokens_with_a_file() {
 }
 
 #[test]
-fn restart_warns_about_a_harmless_loss_and_an_edit_that_removes_the_tokens() {
+fn restart_warns_about_a_harmless_loss_and_an_edit_that_turns_authentication_off() {
     for (settings, change, warning) in [
         ("slow_log.entries_max = 11", "rm kvd.toml", "kvd.toml no longer exists"),
-        ("security.tokens = 'tokens.toml'", ": >kvd.toml", "stops requiring the tokens"),
+        (
+            "security.tokens = 'tokens.toml'",
+            "echo \"security.tokens = 'none'\" >kvd.toml",
+            "stops requiring the tokens",
+        ),
     ] {
         let sandbox = started(settings, "--listen 0 --data-dir data");
         let stderr = sandbox.sh(&format!("{change}; kvd restart --data-dir data")).exits_with(0).stderr;

@@ -47,7 +47,8 @@ fn outgrow(connection: &mut RespConnection) {
 #[test]
 fn cache_above_its_configured_limit_is_restarted() {
     let sandbox = Sandbox::new();
-    outgrow(&mut start(&sandbox, "memory = { max = '8MiB', policy = 'evict' }"));
+    outgrow(&mut start(&sandbox, "memory.max = '16MiB'"));
+    configure(&sandbox, "memory = { max = '8MiB', policy = 'evict' }");
 
     let restarted = sandbox.kvd(&["restart"]).exits_with(0);
     assert!(restarted.stdout.contains("keys will be evicted"), "{}", restarted.stdout);
@@ -58,8 +59,14 @@ fn cache_above_its_configured_limit_is_restarted() {
 #[test]
 fn store_that_does_not_evict_is_restarted_only_if_its_data_fits() {
     let sandbox = Sandbox::new();
-    let mut connection = start(&sandbox, "memory.max = '8MiB'");
+    let mut connection = start(&sandbox, "memory.max = '12MiB'");
     outgrow(&mut connection);
+    assert_eq!(connection.run_line("CONFIG SET maxmemory default"), "OK");
+    assert_refused(&sandbox, "the limit after the restart would be 12582912");
+
+    // A new configured limit replaces the override.
+    assert_eq!(connection.run_line("CONFIG SET maxmemory 64mb"), "OK");
+    configure(&sandbox, "memory.max = '8MiB'");
     assert_refused(&sandbox, "the limit after the restart would be 8388608");
 
     // The journal still has the deleted keys.

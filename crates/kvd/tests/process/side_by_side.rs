@@ -133,12 +133,13 @@ fn in_memory_server_is_not_confused_with_a_stopped_store() {
     let line = format!("--listen {address}  (pid {})", memory["pid"]);
 
     sandbox.kvd(&["stop"]).exits_with(0);
-    for (command, code) in [("stop", 0), ("status", 3), ("reload", 1), ("restart", 1)] {
+    for (command, code) in [("stop", 0), ("status", 3), ("reload", 1)] {
         let Outcome { stdout, stderr, .. } = sandbox.kvd(&[command]).exits_with(code);
         assert!((stdout.clone() + &stderr).contains(&line), "{command}: {stdout}{stderr}");
     }
 
-    kill(&sandbox.start().ready());
+    let restarted = sandbox.kvd(&["restart"]).exits_with(0).stdout;
+    kill(&serde_json::from_str(restarted.lines().last().unwrap()).unwrap());
     assert!(sandbox.kvd(&["stop"]).exits_with(0).stdout.contains(&line));
     assert!(sandbox.kvd(&["restart"]).exits_with(0).stdout.contains("policy"), "the persistent server is restarted");
     let found = sandbox.kvd(&["status", "--in-memory"]).exits_with(0).stdout;

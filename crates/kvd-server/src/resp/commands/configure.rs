@@ -1,7 +1,10 @@
-//! Applies CONFIG SET. A cluster stores the changed settings as replicated entries, so they apply on every member.
+//! Applies CONFIG SET. A standalone server stores the changed settings in its data directory. A cluster stores them as
+//! replicated entries, so they apply on every member.
+
+use std::sync::Arc;
 
 use kvd_resp::error::RespError;
-use kvd_store::Access;
+use kvd_store::{Access, blocking};
 
 use crate::resp::session::Session;
 use crate::resp::settings;
@@ -20,7 +23,13 @@ pub(crate) async fn configure(
 
     // While it loads, the server does not know whether it is a member of a cluster.
     match session.server.backend().map_err(|error| session.error(error))?.member() {
-        None => session.server.override_settings(&entries),
+        None => {
+            session.server.override_settings(&entries);
+            let server = Arc::clone(&session.service.worker.server);
+            let saved = blocking::run(move |_| server.save_overrides()).await.map_err(|error| session.error(error))?;
+            saved
+                .map_err(|error| format!("ERR CONFIG SET is in effect, but only until the next restart: {error:#}"))?;
+        }
         Some(_) if is_in_exec => {
             return Err(
                 "ERR changing a setting in a cluster requires replication; send CONFIG SET outside of MULTI".into()

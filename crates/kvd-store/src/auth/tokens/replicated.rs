@@ -40,6 +40,12 @@ impl Tokens {
     }
 }
 
+/// Returns whether the cluster has ever created or revoked a token. A revoked token counts, so that no revocation can turn
+/// authentication off.
+pub fn has_tokens(entries: &ReplicatedEntries) -> bool {
+    entries.keys().any(|name| check_name(name).is_ok())
+}
+
 /// Returns the change to replicate in order to create `tokens`.
 pub fn created(tokens: &[Token]) -> ReplicatedEntries {
     tokens.iter().flat_map(|token| EntryKind::Token(&token.name).encode(Some(&replicated_text(token)))).collect()
