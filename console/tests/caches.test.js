@@ -67,7 +67,7 @@ test("the remaining TTL decreases", async (t) => {
   }
 });
 
-test("a page of members follows Accept and Kvd-Query-Encoding", async (t) => {
+test("a page of members follows Accept and the encoding of the name", async (t) => {
   const server = await startServer(t);
   await server.kvcli("add", "-t", "hash", "user", "a b", "space", "a+b", "plus");
   const get = await openCache(t, server);
@@ -75,8 +75,8 @@ test("a page of members follows Accept and Kvd-Query-Encoding", async (t) => {
   for (const type of ["application/json", "application/cbor"]) {
     assert.equal((await get("members/user", { Accept: type })).headers["content-type"], type);
   }
-  assert.match((await get("members/user?name=a+b", { "Kvd-Query-Encoding": "form" })).text, /space/);
-  assert.match((await get("members/user?name=a+b", { "Kvd-Query-Encoding": "literal" })).text, /plus/);
+  assert.match((await get("members/user?name=a+b")).text, /space/);
+  assert.match((await get("members/user?name=a%2Bb")).text, /plus/);
 });
 
 test("the console and kvcli find a collection if nginx forwards HEAD as GET", async (t) => {

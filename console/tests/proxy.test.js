@@ -19,8 +19,8 @@ async function save(page, text) {
   await button(page, "Save").click();
 }
 
-test("the console and kvcli work under a sub-path, also if the server reads + as a space", async (t) => {
-  const server = await startWithTokens(t, "--set", "http.query_encoding=form");
+test("the console and kvcli work under a sub-path", async (t) => {
+  const server = await startWithTokens(t);
   const url = `http://127.0.0.1:${await startNginx(t, server)}/kvd`;
   /** @param {string[]} args */
   const kvcli = async (...args) => String(await server.kvcli("--url", url, ...args));

@@ -9,8 +9,6 @@ URL = os.environ.get("KVD_URL", "http://127.0.0.1:7480").rstrip("/")
 TIMEOUT_S = 60
 
 session = requests.Session()
-# requests encodes a space in a query as `+`. Without this header, kvd reads that as a plus sign.
-session.headers["Kvd-Query-Encoding"] = "form"
 if token := os.environ.get("KVD_TOKEN"):
     session.headers["Authorization"] = f"Bearer {token}"
 

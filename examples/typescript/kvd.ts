@@ -26,8 +26,6 @@ export async function request(
   url.search = new URLSearchParams(options.query).toString();
 
   const headers = new Headers(options.headers);
-  // URLSearchParams encodes a space as `+`. Without this header, kvd reads that as a plus sign.
-  headers.set("Kvd-Query-Encoding", "form");
   if (process.env.KVD_TOKEN) {
     headers.set("Authorization", `Bearer ${process.env.KVD_TOKEN}`);
   }

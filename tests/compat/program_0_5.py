@@ -536,9 +536,6 @@ def openapi_document() -> None:
         methods = dict.fromkeys(["get", "put", "post"], dict)
         expect("the OpenAPI document has the functions", document["paths"], {"/v1/functions": methods})
 
-        encoding = {"name": "Kvd-Query-Encoding", "in": "header", "schema": {"default": "form"}}
-        expect("the OpenAPI document declares Kvd-Query-Encoding", document["components"]["parameters"].values(), has(encoding))
-
 
 def reloaded_settings() -> None:
     fresh("reloaded")

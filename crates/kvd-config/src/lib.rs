@@ -33,7 +33,6 @@ use std::{env, fs};
 use kvd_files::expand_in;
 use kvd_resp::events::Events;
 use kvd_resp::parse::KEYS_MAX_DEFAULT;
-use kvd_rest::query_encoding::QueryEncoding;
 use kvd_rest::settings::SettingEntry;
 use kvd_types::Limits;
 use kvd_types::text::decode_utf8;
@@ -84,8 +83,6 @@ pub struct Config {
     pub allowed_origins: Vec<String>,
     /// Whether the web console is served.
     pub console: bool,
-    /// The encoding of a query whose request names none.
-    pub query_encoding: QueryEncoding,
     /// Every setting with its value and origin, in the order of [`known_keys`].
     pub listed_settings: Vec<SettingEntry>,
     /// The TTL of values that are set without one, in milliseconds. `None` means no expiry.
@@ -367,7 +364,6 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         allowed_hosts: settings.http.allowed_hosts,
         allowed_origins: settings.http.allowed_origins,
         console: settings.http.console,
-        query_encoding: settings.http.query_encoding,
         listed_settings: list_settings(&layers, &table),
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
         limits,

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvd_resp::events::Events;
-use kvd_rest::query_encoding::QueryEncoding;
 use kvd_types::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -144,18 +143,11 @@ pub(crate) struct Http {
     pub allowed_origins: Vec<String>,
     /// Whether the web console is served.
     pub console: bool,
-    /// The encoding of a query whose request names none.
-    pub query_encoding: QueryEncoding,
 }
 
 impl Default for Http {
     fn default() -> Self {
-        Http {
-            allowed_hosts: Vec::new(),
-            allowed_origins: Vec::new(),
-            console: true,
-            query_encoding: QueryEncoding::Literal,
-        }
+        Http { allowed_hosts: Vec::new(), allowed_origins: Vec::new(), console: true }
     }
 }
 

@@ -30,7 +30,6 @@ known_headers! {
     IfRange b"if-range"
     KvdKey b"kvd-key"
     KvdQuery b"kvd-query"
-    KvdQueryEncoding b"kvd-query-encoding"
     KvdTicket b"kvd-ticket"
     KvdTtl b"kvd-ttl"
     KvdTx b"kvd-tx"

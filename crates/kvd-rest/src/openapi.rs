@@ -76,8 +76,8 @@ fn build() -> Value {
                  are described as application/octet-stream, but PUT stores any Content-Type, and GET returns it. A \
                  write accepts If-Match or If-None-Match, but not both. If a query is too long for a URL, send it in \
                  the Kvd-Query header and end the URL with `?query=header`. The schemas describe JSON. CBOR has the \
-                 same fields, with byte strings in `key`, `value` and `prefixes`. If the client encodes a space in a \
-                 query as +, send the header `Kvd-Query-Encoding: form` with every request.",
+                 same fields, with byte strings in `key`, `value` and `prefixes`. In a query, + is a space, and a plus \
+                 sign is %2B.",
         },
         // The URL is relative to the document's own, so it also holds under the sub-path of a reverse proxy.
         "servers": [{"url": ".", "description": "The server that served this document"}],
@@ -156,16 +156,6 @@ fn parameters(name: &str) -> Vec<Value> {
     alternatives.iter().map(parameter).collect()
 }
 
-/// Returns whether the entry `name` of components.json puts arbitrary text, such as a key, into the query.
-fn is_free_text(name: &str) -> bool {
-    let parameter = &COMPONENTS["parameters"][name];
-    let is_free = |schema: &Value| {
-        schema["type"] == "string" && ["pattern", "enum", "const"].iter().all(|keyword| schema.get(*keyword).is_none())
-    };
-    let mut alternatives = parameter["schema"]["properties"].as_object().into_iter().flat_map(Map::values);
-    parameter["in"] == "query" && (is_free(&parameter["schema"]) || alternatives.any(is_free))
-}
-
 /// Builds the operations of a path. `is_base64` selects the variant with a base64url key.
 fn operations(route: &Route, is_base64: bool) -> Value {
     let mut operations = Map::new();
@@ -201,8 +191,7 @@ fn operation(endpoint: &Endpoint, name: &str, path_parameters: &[&str], is_head:
         DbField::Export => &"ExportDb",
         DbField::Import => &"ImportDb",
     });
-    let encoding = endpoint.fields.iter().any(|field| is_free_text(field)).then_some(&"QueryEncoding");
-    let fields = path_parameters.iter().chain(fields).chain(reads).chain(in_transaction).chain(db).chain(encoding);
+    let fields = path_parameters.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
     let fields: Vec<Value> = fields.flat_map(|field| parameters(field)).collect();
 
     let specs = endpoint.success_responses.iter().filter(|spec| !(is_head && spec.shows == ResponseContent::Part));

@@ -1,6 +1,5 @@
-//! Parses and builds URL queries. Parameters are percent-decoded once, and `+` is a literal plus sign. Unknown and
-//! duplicate parameters are rejected. `single_key` handles the parameters of single-key routes, and `query_encoding`
-//! rewrites form-encoded queries before they are parsed.
+//! Parses and builds URL queries. Parameters are percent-decoded once, after `query_encoding` has rewritten each `+` that a
+//! client sent to `%20`. Unknown and duplicate parameters are rejected. `single_key` handles the parameters of single-key routes.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -432,8 +431,8 @@ pub(super) fn bad_cursor() -> Problem {
     )
 }
 
-/// Formats a parameter name for an error message.
-fn lossy(name: &[u8]) -> String {
+/// Formats a name from a request for an error message.
+pub(super) fn lossy(name: &[u8]) -> String {
     brief(&String::from_utf8_lossy(name))
 }
 

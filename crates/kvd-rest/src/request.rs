@@ -31,7 +31,6 @@ use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::Query;
-use super::query_encoding;
 use super::queue::{Acknowledgement, ListPop};
 use super::range::ByteRange;
 use super::redis::{RedisRequest, Subscription};
@@ -258,10 +257,6 @@ pub fn parse_for<'a>(request: &RequestHead<'a>, limits: &Limits, is_routed: bool
     }
     let endpoint = endpoint.ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
 
-    if request.query.is_some() {
-        // The server has already applied the encoding, so only an invalid header remains to be reported.
-        query_encoding::requested(headers)?;
-    }
     let mut query = Query::parse(request.query_text()?)?;
     if endpoint.method == Method::GET {
         // Browser libraries add this parameter to bypass caches.

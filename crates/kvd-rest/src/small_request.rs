@@ -87,7 +87,7 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
     Parsed::Complete(SmallRequest { head, body, length, is_followed: length < input.len(), framing })
 }
 
-/// Splits a target into its path and query. A query with a `+` is unusual, because it may have to be rewritten.
+/// Splits a target into its path and query. A query with a `+` is unusual, because it must be rewritten.
 fn split_target(target: &str) -> Option<(&str, Option<&str>)> {
     if !target.starts_with('/') {
         return None;

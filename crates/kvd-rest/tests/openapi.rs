@@ -316,20 +316,6 @@ fn bodies_and_alternatives_have_no_defaults() {
 }
 
 #[test]
-fn operations_with_text_in_the_query_declare_the_form_encoding() {
-    let document = document();
-    for operation in operations(&document) {
-        let parameters = operation["parameters"].as_array().unwrap();
-        let find = |name| parameters.iter().map(|entry| resolved(&document, entry)).find(|entry| entry["name"] == name);
-
-        let mut texts = ["key", "prefix", "delimiter", "name", "to"].into_iter().filter_map(find);
-        let expected = texts.any(|parameter| parameter["in"] == "query").then(|| json!("form"));
-        let default = find("Kvd-Query-Encoding").map(|parameter| parameter["schema"]["default"].clone());
-        assert_eq!(default, expected, "{}", operation["operationId"]);
-    }
-}
-
-#[test]
 fn guessed_paths_of_the_documentation_name_the_document() {
     for path in ["/docs", "/redoc", "/swagger.json", "/swagger-ui/", "/openapi.yaml", "/v1/openapi.json", "/api-docs"] {
         let problem = expect_problem(&format!("GET {path}"), &[]);

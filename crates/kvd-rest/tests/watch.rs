@@ -29,7 +29,7 @@ fn watch_filter_is_parsed_from_the_query() {
         ("/v1/watch?prefix=", all),
         ("/v1/watch?prefix=user%2F", Filter::Prefix(key("user/"))),
         ("/v1/watch?prefix_b64=AP8", Filter::Prefix(key(b"\x00\xff"))),
-        ("/v1/watch?key=a+b", Filter::Key(key("a+b"))),
+        ("/v1/watch?key=a%2Bb", Filter::Key(key("a+b"))),
         ("/v1/watch?key=", Filter::Key(Key::empty())),
         ("/v1/watch?key_b64=-", Filter::Key(Key::empty())),
         ("/v1/watch?key_b64=AP8", Filter::Key(key(b"\x00\xff"))),

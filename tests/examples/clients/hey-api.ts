@@ -22,20 +22,18 @@ test("the client names no other server", () => {
   assert.ok([undefined, ".", process.env.KVD_URL].includes(generatedUrl), generatedUrl);
 });
 
-for (const headers of [{}, { "Kvd-Query-Encoding": "form" }] as const) {
-  for (const [prefix, other] of [
-    ["New York/", "New+York/"],
-    ["New+York/", "New York/"],
-  ]) {
-    test(`only the keys under ${prefix} are deleted, with the headers ${JSON.stringify(headers)}`, async () => {
-      await deletePrefix({ query: { prefix }, headers });
-      const { data } = await list();
-      assert.deepEqual(
-        data?.items.map((item) => item.key),
-        [`${other}1`],
-      );
-    });
-  }
+for (const [prefix, other] of [
+  ["New York/", "New+York/"],
+  ["New+York/", "New York/"],
+]) {
+  test(`only the keys under ${prefix} are deleted`, async () => {
+    await deletePrefix({ query: { prefix } });
+    const { data } = await list();
+    assert.deepEqual(
+      data?.items.map((item) => item.key),
+      [`${other}1`],
+    );
+  });
 }
 
 test("reads work in a transaction", async () => {

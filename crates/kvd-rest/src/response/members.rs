@@ -91,7 +91,7 @@ impl ResponseBuilder {
             return Err(Problem::new(WRONG_TYPE, detail));
         }
 
-        // The ETag does not determine a page, which also depends on the time, on `Accept` and on `Kvd-Query-Encoding`.
+        // The ETag does not determine a page, which also depends on the time and on `Accept`.
         if let Some(mut not_modified) = self.check_read_conditions(store, entry.revision)? {
             forbid_storing(&mut not_modified.headers);
             return Ok(not_modified);

@@ -4,9 +4,8 @@
 
 use http::{Request, Response};
 use hyper::body::Incoming;
-use kvd_rest::query_encoding::{self, QueryEncoding};
 use kvd_rest::request::RequestHead;
-use kvd_rest::{cors, watch};
+use kvd_rest::{cors, query_encoding, watch};
 
 use super::body::{self, Outgoing, RequestBody, buffered};
 use super::client::HttpClientState;
@@ -21,11 +20,10 @@ pub(super) async fn serve(
     socket: &Socket,
     client: &HttpClientState,
 ) -> (Response<Outgoing>, bool) {
-    // A follower has already applied its own setting. One of an earlier version only passes on `Kvd-Query-Encoding`.
     let is_forwarded = client.info.is_forwarded;
-    let default = if is_forwarded { QueryEncoding::Literal } else { service.server.config.query_encoding };
     let mut request = request.map(RequestBody::Incoming);
-    let plus_reading = query_encoding::make_literal(&mut request, default);
+    // The member that forwards a request has already decided what each `+` means, and may have routed the request by it.
+    let escaped = if is_forwarded { Ok(()) } else { query_encoding::escape_spaces(&mut request) };
     let inspected = body::inspect(&mut request, &service.server.config.limits).await;
 
     let (parts, body) = request.into_parts();
@@ -35,15 +33,12 @@ pub(super) async fn serve(
 
     let (mut response, is_read) = if is_preflight && allows_preflight(service, &head) {
         (cors::preflight(&parts.headers).map(buffered).into(), true)
-    } else if let Err(problem) = &plus_reading {
+    } else if let Err(problem) = escaped {
         (problem.to_response(&service.worker.next_problem_id()).map(buffered), is_read)
     } else {
         dispatch::serve(service, &head, body, inspected, socket, client).await
     };
 
-    if let Ok(Some(plus_reading)) = plus_reading {
-        plus_reading.add_headers(&mut response.headers);
-    }
     service.add_cors_headers(&head, client, &mut response.headers);
 
     // A follower of an earlier version recognizes a watch only by the exact media type.

@@ -67,7 +67,7 @@ fn check_unstorable_responses(server: &Server) {
         "HEAD /v1/keys/hash\n",
         "GET /v1/members/hash\n",
         "GET /v1/members/hash\nAccept: application/cbor\n",
-        "GET /v1/members/hash?name=a+b\nKvd-Query-Encoding: form\n",
+        "GET /v1/members/hash?name=a+b\n",
     ] {
         let response = ask(head, "");
         let directives = response.headers.iter().filter(|(name, _)| name == "cache-control");

@@ -12,7 +12,6 @@ use crate::rest::support::{ask, client, code, json};
 
 const FORM: &str = "Kvd-Query-Encoding: form\n";
 const LITERAL: &str = "Kvd-Query-Encoding: literal\n";
-const FORM_SETTING: [&str; 2] = ["--set", "http.query_encoding=form"];
 
 fn set_cities(address: SocketAddr) {
     for key in ["New%20York/a", "New+York/a"] {
@@ -27,34 +26,27 @@ fn only_key(response: &RawResponse) -> Value {
     page["items"][0]["key"].clone()
 }
 
-/// Checks reads, writes and watches on a server that reads `+` as `default` if the request names no encoding.
-fn check_query_encodings(address: SocketAddr, default: &str) {
+/// Checks that reads, writes and watches take a `+` in the query as a space, and one in the path as a plus sign.
+fn check_queries(address: SocketAddr) {
     set_cities(address);
-    assert!(matches!(ask(address, "PUT /v1/keys/%7Btag%7D", b"x").status, 201 | 204));
+    assert!(matches!(ask(address, "PUT /v1/keys/%7Btag%7D+", b"x").status, 201 | 204));
 
-    for (headers, plus) in [(FORM, " "), (LITERAL, "+"), ("", default)] {
+    for headers in ["", FORM] {
         let send = |line: &str| ask(address, &format!("{line}\n{headers}"), b"");
-        let key = format!("New{plus}York/a");
 
-        let listed = send("GET /v1/keys?sort=key&prefix=New+York/");
-        assert_eq!(only_key(&listed), key, "{headers}");
-        let hint = listed.header("kvd-hint");
-        let names_both = |hint: &str| hint.contains("Kvd-Query-Encoding") && hint.contains("http.query_encoding");
-        assert_eq!(hint.map(names_both), headers.is_empty().then_some(true), "{hint:?}");
-
-        let escaped = send("GET /v1/keys?sort=key&prefix=New%2BYork/");
-        assert_eq!((only_key(&escaped), escaped.header("kvd-hint")), (json!("New+York/a"), None));
-        assert_eq!(only_key(&send("GET /v1/keys?query=header\nKvd-Query: sort=key&prefix=New+York/")), key);
+        assert_eq!(only_key(&send("GET /v1/keys?sort=key&prefix=New+York/")), "New York/a", "{headers}");
+        assert_eq!(only_key(&send("GET /v1/keys?sort=key&prefix=New%2BYork/")), "New+York/a");
+        assert_eq!(only_key(&send("GET /v1/keys?query=header\nKvd-Query: sort=key&prefix=New+York/")), "New York/a");
 
         // The hash tag keeps the copy in one partition, so that the request is forwarded to that partition's leader.
-        let copied = send("POST /v1/copy/%7Btag%7D?replace=true&to=%7Btag%7D+copy");
-        assert_eq!(json(&copied)["key"], format!("{{tag}}{plus}copy"));
+        let copied = send("POST /v1/copy/%7Btag%7D+?replace=true&to=%7Btag%7D+copy");
+        assert_eq!(json(&copied)["key"], "{tag} copy");
 
         let mut watch = EventStream::open(address, "/v1/watch?prefix=New+York/", headers);
         assert_eq!(json(&send("DELETE /v1/keys?prefix=New+York/"))["deleted"], 1);
         let event = watch.next_event().data.unwrap();
-        assert!(event.contains(&key), "{event}");
-        assert_ne!(only_key(&send("GET /v1/keys?sort=key&prefix=New")), key);
+        assert!(event.contains("New York/a"), "{event}");
+        assert_eq!(only_key(&send("GET /v1/keys?sort=key&prefix=New")), "New+York/a");
         set_cities(address);
     }
 }
@@ -83,9 +75,8 @@ fn check_etags(address: SocketAddr) {
 }
 
 #[test]
-fn plus_is_literal_unless_the_request_or_the_setting_selects_form_encoding() {
-    check_query_encodings(Server::start().address(), "+");
-    check_query_encodings(Server::start_with(&FORM_SETTING).address(), " ");
+fn plus_is_a_space_in_a_query_but_not_in_a_path() {
+    check_queries(Server::start().address());
 }
 
 #[test]
@@ -95,12 +86,12 @@ fn etags_need_no_quotes_and_weak_ones_are_explained() {
 
 /// Returns the flags of a cluster's nodes. The long election timeout prevents elections on a busy machine.
 fn cluster_args() -> Vec<&'static str> {
-    [FORM_SETTING, cors::SETTING, ["--set", "cluster.election_timeout=5s"]].concat()
+    [cors::SETTING, ["--set", "cluster.election_timeout=5s"]].concat()
 }
 
 fn check_every_node(nodes: &Nodes) {
     for server in nodes.iter() {
-        check_query_encodings(server.address(), " ");
+        check_queries(server.address());
         check_etags(server.address());
         cors::check_listed_origin(server.address());
     }
@@ -117,8 +108,8 @@ fn encodings_etags_and_cors_work_with_partitions() {
 }
 
 #[test]
-fn the_client_library_does_not_depend_on_the_setting() {
-    let server = Server::start_with(&FORM_SETTING);
+fn the_client_library_distinguishes_spaces_from_plus_signs() {
+    let server = Server::start();
     set_cities(server.address());
 
     for prefix in ["New York/", "New+York/"] {
@@ -129,11 +120,11 @@ fn the_client_library_does_not_depend_on_the_setting() {
 }
 
 #[test]
-fn an_invalid_encoding_is_rejected_and_changes_nothing() {
+fn another_encoding_is_rejected_and_changes_nothing() {
     let server = Server::start();
     set_cities(server.address());
 
-    for headers in ["Kvd-Query-Encoding: html\n".to_owned(), format!("{FORM}{LITERAL}")] {
+    for headers in [LITERAL.to_owned(), format!("{FORM}{LITERAL}")] {
         let response = ask(server.address(), &format!("DELETE /v1/keys?prefix=New+York/\n{headers}"), b"");
         assert_eq!(code(&response), "bad-header");
     }
@@ -146,9 +137,9 @@ fn a_form_encoded_query_may_outgrow_the_url() {
     let key = " ".repeat(30_000);
     client(&server).set(key.as_str(), "x").unwrap();
 
-    let listed = ask(server.address(), &format!("GET /v1/keys?prefix={}\n{FORM}", key.replace(' ', "+")), b"");
+    let listed = ask(server.address(), &format!("GET /v1/keys?prefix={}", key.replace(' ', "+")), b"");
     assert_eq!(only_key(&listed), key);
 
     let path = format!("/v1/keys/{}", "k".repeat(kvd_types::URL_BYTES_MAX - "/v1/keys/?_=+".len()));
-    assert_eq!(code(&ask(server.address(), &format!("GET {path}?_=+\n{FORM}"), b"")), "bad-query");
+    assert_eq!(code(&ask(server.address(), &format!("GET {path}?_=+"), b"")), "bad-query");
 }
