@@ -58,7 +58,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       await editor.reload();
       onWrite();
       navigate({ ...route, revision: undefined }, "replace");
-      return `Restored revision ${revision}, without an expiry.`;
+      return `Restored revision ${revision}.`;
     });
 
   function body() {

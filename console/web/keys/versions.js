@@ -52,9 +52,7 @@ export function OldVersion({ place, route, current, onRestore }) {
       ${
         onRestore &&
         data?.[0] &&
-        html`
-        <button class="primary" onClick=${() => onRestore(revision)}>Restore revision ${revision}</button>
-        <span class="quiet">The restored value will not expire.</span>`
+        html`<button class="primary" onClick=${() => onRestore(revision)}>Restore revision ${revision}</button>`
       }
     </div>`;
 }

@@ -24,7 +24,8 @@ impl Client {
         self.call(verbs::history(&named(&key)?), answer::document_if_found).await
     }
 
-    /// Writes the value that `key` had at revision `to` as its newest version, without an expiry.
+    /// Writes the value that `key` had at revision `to` as its newest version. An existing key keeps its current expiry.
+    /// A missing key gets the expiry of the restored version, or the server's default TTL if that expiry has passed.
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with status 404 if the key did not exist at that revision, or 410 if that version is

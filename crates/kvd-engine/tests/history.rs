@@ -136,6 +136,7 @@ impl World {
         let is_stored = newest.is_some();
         let alive = newest.filter(|entry| entry.expiry.is_none_or(|expiry| !Now::at(self.now_ms).is_past(expiry)));
         let is_expired = is_stored && alive.is_none();
+        let current_expiry = alive.as_ref().map(|entry| entry.expiry);
         let holds = match &condition {
             Condition::Absent => alive.is_none(),
             Condition::AnyOf(tags) => alive.is_some_and(|entry| tags[0].revision == entry.revision),
@@ -159,8 +160,8 @@ impl World {
                 assert_eq!(reply, Ok(Reply::RolledBack { revision }));
                 self.record_commits();
                 let new = self.history_model.at(&key, revision, self.depth, revision).unwrap().unwrap();
-                let expected = Entry { expiry: None, revision, ..old };
-                assert_eq!(new, expected, "a rollback restores the value and content type, but not the expiry");
+                let old_expiry = old.expiry.filter(|expiry| !Now::at(self.now_ms).is_past(*expiry));
+                assert_eq!(new, Entry { expiry: current_expiry.unwrap_or(old_expiry), revision, ..old });
             }
         }
     }

@@ -114,7 +114,8 @@ impl<'a> Delete<'a> {
     }
 }
 
-/// A request to restore a key's earlier value and content type. The restored value has no expiry.
+/// A request to restore a key's earlier value and content type. An existing key keeps its current expiry. A missing key gets the
+/// expiry of the restored version, or the default TTL if that expiry has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rollback<'a> {
     /// The key.

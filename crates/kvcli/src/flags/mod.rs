@@ -275,7 +275,9 @@ The server keeps versions when it is started with --history N.")]
     /// Restore the value that a key had at an earlier revision
     #[command(after_help = "\
 Examples:
-  kvcli rollback config --to 41")]
+  kvcli rollback config --to 41
+
+The key keeps its current expiry. A deleted key gets the expiry of the restored version, unless that has passed.")]
     Rollback(Rollback),
 
     /// Run a script as one atomic transaction

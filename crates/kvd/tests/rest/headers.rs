@@ -116,7 +116,7 @@ fn kvd_ttl_has_its_documented_effect_on_each_request_that_stores_a_value() {
             }
             "copy" | "rename" => assert!(ttl_ms(&server, "%7Bk%7Dnew") > Some(3_600_000), "{}", write.id),
             "import" => assert_eq!(ttl_ms(&server, "%7Bk%7Dnew"), None),
-            "rollback" => assert_eq!((response.status, ttl_ms(&server, "%7Bk%7Da")), (200, None)),
+            "rollback" => assert!(response.status == 200 && ttl_ms(&server, "%7Bk%7Da") > Some(3_600_000)),
             _ => {
                 assert_eq!(code(&response), "bad-header", "{}", write.id);
                 assert_eq!(revision(&server), before, "{}", write.id);

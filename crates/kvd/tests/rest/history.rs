@@ -1,7 +1,7 @@
 //! Tests key history over REST: reading by revision, listing versions, rolling back, recovery after a stop or a kill,
 //! and the error when history is disabled.
 
-use kvd_testkit::{RawResponse, Server};
+use kvd_testkit::{EventStream, Nodes, RawResponse, Server};
 use serde_json::{Value, json};
 
 use crate::rest::support::{ask, code, json};
@@ -153,4 +153,58 @@ fn history_routes_explain_how_to_enable_history() {
     let info = json(&get(&server, "GET /v1/info"));
     assert_eq!(info["limits"]["history_versions"], 0);
     assert!(!info["features"].as_array().unwrap().contains(&json!("history")), "{info}");
+}
+
+/// The flags of servers whose rollbacks `check_expiry_after_rollbacks` tests.
+const WITH_DEFAULT_TTL: [&str; 4] = ["--history", "10", "--set", "expiry.default_ttl=5h"];
+
+fn check_expiry_after_rollbacks(server: &Server) {
+    let send = |line: &str, body: &str| {
+        let response = ask(server.address(), &format!("{line}\n{JSON}"), body.as_bytes());
+        assert!(response.status < 300, "{line}: {}", response.text());
+        response.header("kvd-revision").unwrap().parse::<u64>().unwrap()
+    };
+    let hours_after_rollback = |key: &str, to: u64| {
+        send(&format!("POST /v1/rollback/{key}"), &json!({ "to_revision": to }).to_string());
+        json(&get(server, &format!("GET /v1/ttl/{key}")))["ttl_ms"].as_u64().map(|ms| (ms + 1_800_000) / 3_600_000)
+    };
+
+    for (key, route, body) in [
+        ("string", "PUT /v1/keys", "text"),
+        ("hash", "POST /v1/add", r#"{"type":"hash","members":{"a":"1"}}"#),
+        ("set", "POST /v1/add", r#"{"type":"set","members":["a"]}"#),
+        ("list", "POST /v1/add", r#"{"type":"list","members":["a"]}"#),
+        ("zset", "POST /v1/add", r#"{"type":"zset","members":{"a":1}}"#),
+        ("stream", "POST /v1/add", r#"{"type":"stream","members":{"a":"1"}}"#),
+    ] {
+        let first = send(&format!("{route}/{key}?ttl=1h"), body);
+        send(&format!("PUT /v1/ttl/{key}?ttl=3h"), "");
+        assert_eq!(hours_after_rollback(key, first), Some(3), "{key} keeps its current expiry");
+
+        send(&format!("DELETE /v1/ttl/{key}"), "");
+        assert_eq!(hours_after_rollback(key, first), None, "{key} stays permanent");
+
+        send(&format!("DELETE /v1/keys/{key}"), "");
+        assert_eq!(hours_after_rollback(key, first), Some(1), "{key} gets its old expiry back");
+    }
+
+    let mut watch = EventStream::open(server.address(), "/v1/watch?key=expired", "");
+    let expiring = send("PUT /v1/keys/expired?ttl=1ms", "text");
+    while !watch.next_event().data.unwrap().contains(r#""op":"expire""#) {}
+    assert_eq!(hours_after_rollback("expired", expiring), Some(5), "an expired key gets the default TTL");
+}
+
+#[test]
+fn a_rollback_keeps_the_expiry_on_a_standalone_server() {
+    check_expiry_after_rollbacks(&Server::start_with(&WITH_DEFAULT_TTL));
+}
+
+#[test]
+fn a_rollback_keeps_the_expiry_through_a_follower() {
+    check_expiry_after_rollbacks(&Nodes::unpartitioned_with(2, &WITH_DEFAULT_TTL)[1]);
+}
+
+#[test]
+fn a_rollback_keeps_the_expiry_with_partitions() {
+    check_expiry_after_rollbacks(&Nodes::start_with(2, 2, &WITH_DEFAULT_TTL)[1]);
 }

@@ -80,8 +80,12 @@ impl StoreRun<'_> {
         let old = self.history_model.at(&key, to, depth(self.history), self.model.last());
 
         match (result, old) {
-            (Ok(Reply::RolledBack { revision }), Ok(Some(Entry { value, content_type, .. }))) => {
-                self.committed(revision, vec![Effect::Put { key, value, content_type, expires_at_ms: None }])
+            (Ok(Reply::RolledBack { revision }), Ok(Some(Entry { value, content_type, expiry, .. }))) => {
+                let now = Now::at(self.now_ms);
+                let old_expiry = expiry.filter(|expiry| !now.is_past(*expiry)).map(|expiry| now.wall_ms_at(expiry));
+                let current = self.model.alive(key.as_bytes(), self.now_ms);
+                let expires_at_ms = current.map_or(old_expiry, |version| version.expires_at_ms);
+                self.committed(revision, vec![Effect::Put { key, value, content_type, expires_at_ms }])
             }
             (Err(Error::NoVersion { .. }), Ok(None)) => {
                 self.responses.push((self.worker.position().revision(), revealed));
