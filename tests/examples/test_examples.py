@@ -154,7 +154,7 @@ def test_worker_resumes_and_acknowledges_jobs(examples: Examples, server: Server
     worker = examples.start("job_queue", "new images", "work", "worker 1")
     assert read_line(worker) == "working on unfinished"
 
-    watch = get(server, f"/v1/watch?key={quote(active)}&types=all")
+    watch = get(server, f"/v1/watch?key={quote(active)}")
     jobs = ["resize Zürich", "crop 8", "crop 8"]
     examples.output("job_queue", "new images", "add", *jobs)
     for job in jobs:

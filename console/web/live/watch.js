@@ -51,7 +51,7 @@ export async function watch({ db, key }, { signal, onRows, onStatus }) {
   while (!signal.aborted) {
     try {
       const headers = position ? { "Last-Event-ID": position } : undefined;
-      const response = await request("watch", { query: { db, prefix_b64: toBase64Url(key), types: "all" }, headers, signal });
+      const response = await request("watch", { query: { db, prefix_b64: toBase64Url(key) }, headers, signal });
       if (position && store !== response.headers.get("Kvd-Store")) reportGap();
       store = response.headers.get("Kvd-Store") ?? "";
       onStatus("Watching");

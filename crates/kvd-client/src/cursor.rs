@@ -14,8 +14,7 @@ use crate::{Client, Error, answer, verbs};
 /// The kinds of changes that a stream reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    Strings,
-    AllTypes,
+    Events,
     /// The changes of all databases, as records for an import. Such a stream cannot continue after a gap.
     Records,
 }
@@ -85,23 +84,13 @@ impl Cursor {
     fn request(&self) -> Result<Watch<'_>, Error> {
         Ok(Watch {
             from: self.from.filter(|_| self.last_seen.is_none()),
-            all_types: self.content == Content::AllTypes,
             as_import: self.content == Content::Records,
-            timelines: true,
             ..Watch::new(Filter::Prefix(check_prefix(&self.prefix)?))
         })
     }
 
     async fn open_at_position(&self, client: &Client) -> Result<Opened, Error> {
-        let mut request = self.request()?;
-        loop {
-            match client.open(verbs::watch(&request, self.last_seen.as_deref())).await {
-                Err(error) if is_unsupported(&error) && request.timelines => request.timelines = false,
-                // A server that rejects `types` is too old to have collections.
-                Err(error) if is_unsupported(&error) && request.all_types => request.all_types = false,
-                opened => return opened,
-            }
-        }
+        client.open(verbs::watch(&self.request()?, self.last_seen.as_deref())).await
     }
 
     /// Asks for a `lagged` event, after the server has refused the position with the error `gone`.

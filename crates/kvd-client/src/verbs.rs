@@ -120,13 +120,7 @@ pub(crate) fn watch(watch: &Watch<'_>, last_seen: Option<&str>) -> Outgoing {
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
 
     if let Some(id) = last_seen {
-        // A server without timelines accepts only the revisions.
-        let positions = id.split('-').map(|position| match position.split_once('.') {
-            Some((revision, _)) if !watch.timelines => revision,
-            _ => position,
-        });
-        let id = HeaderValue::try_from(positions.collect::<Vec<_>>().join("-"));
-        request.headers_mut().insert(LAST_EVENT_ID, id.expect("a part of a header value is valid"));
+        request.headers_mut().insert(LAST_EVENT_ID, HeaderValue::from_str(id).expect("the caller has checked the ID"));
     }
     Outgoing { request, is_write: false }
 }

@@ -1,6 +1,7 @@
 //! Streams commits from `/v1/watch` as server-sent events, and resumes the stream after a lost connection.
 
-use kvd_rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchLagged};
+use kvd_rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchEvent, WatchLagged};
+use kvd_rest::collections::Patch;
 use kvd_types::Revision;
 use sse_stream::Sse;
 
@@ -90,12 +91,12 @@ impl Client {
 
     /// Like [`watch`](Client::watch), but also reports the edits of collections.
     pub fn watch_all_types(&self, options: WatchOptions) -> TypedWatch {
-        TypedWatch::new(Watch::early(self, Content::AllTypes, options).spawned())
+        TypedWatch::new(Watch::early(self, options).spawned())
     }
 
     /// Like [`open_watch`](Client::open_watch), but also reports the edits of collections.
     pub async fn open_watch_all_types(&self, options: WatchOptions) -> Result<TypedWatch, Error> {
-        Watch::open(self, Content::AllTypes, options).await.map(TypedWatch::new)
+        Watch::open(self, options).await.map(TypedWatch::new)
     }
 
     /// Reports each current key with the prefix once, then [`TypedWatched::InitialEnd`], and then every later change. The
@@ -126,7 +127,7 @@ impl Client {
         // The watch connects before the export, because a server without persistence retains commits only from its first
         // watch on. The watch also notices if the store is replaced in between.
         let options = WatchOptions { prefix: prefix.clone(), from: None };
-        let mut changes = Watch::open(self, Content::AllTypes, options).await?;
+        let mut changes = Watch::open(self, options).await?;
         let exported = self.export(ExportOptions { prefix, sorted: false, format: Format::Json }).await?;
 
         changes.stream.source.advance(Some(exported.position().to_string()));
@@ -139,11 +140,11 @@ impl Client {
     /// Later requests of this client and its clones wait until the watch has connected, so the watch misses no change that
     /// follows such a request. It can miss a change that another client makes earlier.
     pub fn watch(&self, options: WatchOptions) -> Watch {
-        Watch::early(self, Content::Strings, options).spawned()
+        Watch::early(self, options).spawned()
     }
 
-    /// Returns a stream of changes to the strings that match `options`. Edits of collections are omitted, and a key that
-    /// becomes a collection is reported as removed. The stream is connected, so it reports every change after this call.
+    /// Returns a stream of changes to the keys that match `options`. A change of a collection is a [`WatchEvent::Patched`],
+    /// without its edits. The stream is connected, so it reports every change after this call.
     ///
     /// ```no_run
     /// use kvd_client::{Watched, WatchOptions};
@@ -159,25 +160,25 @@ impl Client {
     /// # }
     /// ```
     pub async fn open_watch(&self, options: WatchOptions) -> Result<Watch, Error> {
-        Watch::open(self, Content::Strings, options).await
+        Watch::open(self, options).await
     }
 }
 
 impl Watch {
-    fn new(client: &Client, content: Content, WatchOptions { prefix, from }: WatchOptions) -> Watch {
-        Watch { stream: EventStream::new(client, Cursor::new(content, prefix, from)), is_late: false }
+    fn new(client: &Client, WatchOptions { prefix, from }: WatchOptions) -> Watch {
+        Watch { stream: EventStream::new(client, Cursor::new(Content::Events, prefix, from)), is_late: false }
     }
 
-    async fn open(client: &Client, content: Content, options: WatchOptions) -> Result<Watch, Error> {
-        let mut watch = Watch::new(client, content, options);
+    async fn open(client: &Client, options: WatchOptions) -> Result<Watch, Error> {
+        let mut watch = Watch::new(client, options);
         watch.stream.connect().await?;
         Ok(watch)
     }
 
     /// Returns a watch that connects before the client's next request, unless `options` determine where it starts.
-    pub(crate) fn early(client: &Client, content: Content, options: WatchOptions) -> Watch {
+    pub(crate) fn early(client: &Client, options: WatchOptions) -> Watch {
         let starts_now = options.from.is_none();
-        let mut watch = Watch::new(client, content, options);
+        let mut watch = Watch::new(client, options);
         if starts_now {
             watch.stream.open_early();
         }
@@ -203,7 +204,11 @@ impl Watch {
     /// - Connection errors: the first connection has failed, or all attempts to reconnect have. The next call tries again.
     pub async fn next(&mut self) -> Result<Watched, Error> {
         Ok(match self.next_event().await? {
-            TypedWatched::Commit(typed) => Watched::Commit(typed.commit),
+            TypedWatched::Commit(TypedCommit { mut commit, patches, .. }) => {
+                let without_edits = |Patch { key, etag, value_type, .. }| WatchEvent::Patched { key, etag, value_type };
+                commit.events.extend(patches.into_iter().map(without_edits));
+                Watched::Commit(commit)
+            }
             TypedWatched::Lagged(lagged) => Watched::Lagged(lagged),
             TypedWatched::Initial(_) | TypedWatched::InitialEnd(_) => {
                 unreachable!("only a typed watch has initial keys")

@@ -42,12 +42,8 @@ pub struct Watch<'a> {
     pub from: Option<Revision>,
     /// Whether values are always sent as `value_b64`.
     pub base64: bool,
-    /// Whether changes to collections are sent as `patch` events.
-    pub all_types: bool,
     /// Whether the watch covers all databases, and sends each change as a record for an import.
     pub as_import: bool,
-    /// Whether event IDs name their timeline.
-    pub timelines: bool,
     /// The timeline of the revision before `from`, if the client has named it.
     pub resumed_timeline: Option<u32>,
     /// Whether a start that is no longer retained produces a `lagged` event instead of an error.
@@ -125,18 +121,9 @@ impl Filter<'_> {
 }
 
 impl<'a> Watch<'a> {
-    /// Returns a watch of the future commits of strings.
+    /// Returns a watch of the future commits.
     pub fn new(filter: Filter<'a>) -> Watch<'a> {
-        Watch {
-            filter,
-            from: None,
-            base64: false,
-            all_types: false,
-            as_import: false,
-            timelines: false,
-            resumed_timeline: None,
-            reports_gaps: false,
-        }
+        Watch { filter, from: None, base64: false, as_import: false, resumed_timeline: None, reports_gaps: false }
     }
 
     /// Returns the path and query of the request. `Selection::ask` adds the database.
@@ -153,18 +140,15 @@ impl<'a> Watch<'a> {
         if self.base64 {
             url.push_str("&enc=base64");
         }
-        if self.all_types {
-            url.push_str("&types=all");
-        }
         if self.as_import {
             url.push_str("&format=import");
-        }
-        if self.timelines {
-            url.push_str("&ids=timeline");
         }
         if self.reports_gaps {
             url.push_str("&gaps=report");
         }
+
+        // Without these parameters, a server of version 0.6 misreports collections and omits the timelines.
+        url.push_str("&types=all&ids=timeline");
         url
     }
 
@@ -179,21 +163,16 @@ impl<'a> Watch<'a> {
         };
 
         let base64 = query.take_base64()?;
-        let all_types = match query.take("types").as_deref() {
-            None => false,
-            Some(b"all") => true,
-            Some(_) => return Err(Problem::new(BAD_QUERY, "`types` must be `all`")),
-        };
+        for (name, only_value) in [("types", "all"), ("ids", "timeline")] {
+            if query.take(name).is_some_and(|value| *value != *only_value.as_bytes()) {
+                return Err(Problem::new(BAD_QUERY, format!("`{name}` must be `{only_value}`, or be omitted")));
+            }
+        }
         let as_import = match query.take("format").as_deref() {
             None => false,
             Some(b"import") if database == Database::ZERO => true,
             Some(b"import") => return Err(Problem::new(BAD_QUERY, "`format=import` covers all databases: omit `db`")),
             Some(_) => return Err(Problem::new(BAD_QUERY, "`format` must be `import`")),
-        };
-        let timelines = match query.take("ids").as_deref() {
-            None => false,
-            Some(b"timeline") => true,
-            Some(_) => return Err(Problem::new(BAD_QUERY, "`ids` must be `timeline`")),
         };
         let reports_gaps = match query.take("gaps").as_deref() {
             None => false,
@@ -202,7 +181,7 @@ impl<'a> Watch<'a> {
         };
         let from = query.take_revision("from")?;
 
-        Ok(Watch { from, base64, all_types, as_import, timelines, reports_gaps, ..Watch::new(filter) })
+        Ok(Watch { from, base64, as_import, reports_gaps, ..Watch::new(filter) })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
@@ -231,8 +210,7 @@ fn last_event_id(headers: &Headers<'_>) -> Result<Option<WatchPosition>, Problem
         Some(position) if !is_repeated => Ok(Some(position)),
         _ => Err(Problem::new(
             BAD_HEADER,
-            "Last-Event-ID must be the `id` of an event from this stream: a single \
-             revision",
+            "Last-Event-ID must be the `id` of an event from this stream, such as 57.9f3a01c2",
         )),
     }
 }
@@ -309,7 +287,6 @@ pub struct CommitEncoder {
     has_begun: bool,
     /// The progress of the value that is being encoded.
     value: Option<Value>,
-    all_types: bool,
     as_import: bool,
     /// The progress of the patch that is being encoded.
     edits: Option<Edits>,
@@ -352,16 +329,9 @@ impl CommitEncoder {
             timeline: None,
             has_begun: false,
             value: None,
-            all_types: false,
             as_import: false,
             edits: None,
         }
-    }
-
-    /// Chooses whether changes to collections are written as `patch` events.
-    #[must_use]
-    pub fn with_all_types(self, all_types: bool) -> CommitEncoder {
-        CommitEncoder { all_types, ..self }
     }
 
     /// Chooses whether changes are written as records for an import.
@@ -389,24 +359,21 @@ impl CommitEncoder {
     /// Encodes the next chunk of an effect. Returns `true` when the effect is complete; otherwise, call it again with
     /// the same effect.
     pub fn write(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) -> bool {
-        match effect {
-            _ if self.as_import => {}
-            Effect::Patch { key, kind, base, edits, expires_at_ms } if self.all_types => {
-                let mut progress = self.edits.take().unwrap_or_else(|| {
-                    self.separate(to);
-                    let key = key.clone().into_owned();
-                    let value_type = ValueType::of(*kind);
-                    let etag = self.etag;
-                    let patch =
-                        Patch { key, value_type, etag, base: *base, expires_at_ms: *expires_at_ms, edits: Vec::new() };
-                    to.extend(patch.begin_json(database_of(effect)));
-                    Edits::default()
-                });
-                self.edits = (!progress.write(*kind, edits, self.base64, to)).then_some(progress);
-                return self.edits.is_none();
-            }
-            Effect::Patch { base: Some(_), .. } => return true,
-            _ => {}
+        if !self.as_import
+            && let Effect::Patch { key, kind, base, edits, expires_at_ms } = effect
+        {
+            let mut progress = self.edits.take().unwrap_or_else(|| {
+                self.separate(to);
+                let key = key.clone().into_owned();
+                let value_type = ValueType::of(*kind);
+                let etag = self.etag;
+                let patch =
+                    Patch { key, value_type, etag, base: *base, expires_at_ms: *expires_at_ms, edits: Vec::new() };
+                to.extend(patch.begin_json(database_of(effect)));
+                Edits::default()
+            });
+            self.edits = (!progress.write(*kind, edits, self.base64, to)).then_some(progress);
+            return self.edits.is_none();
         }
 
         let in_progress = self.value.take();

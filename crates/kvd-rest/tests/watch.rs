@@ -58,14 +58,7 @@ fn watch_url_round_trips() {
         Filter::Key(key("")),
     ] {
         for (from, base64) in [(None, false), (Some(Revision(7)), true)] {
-            let expected = Watch {
-                from,
-                base64,
-                all_types: base64,
-                as_import: base64,
-                timelines: base64,
-                ..Watch::new(filter.clone())
-            };
+            let expected = Watch { from, base64, as_import: base64, ..Watch::new(filter.clone()) };
             assert_eq!(watch(&format!("GET {}", expected.url()), &[]), expected);
         }
     }

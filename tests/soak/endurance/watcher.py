@@ -12,7 +12,7 @@ from ..node import Node
 from ..report import Report
 
 # The prefix matches keys of every type, and about a tenth of the writes.
-PATH = "/v1/watch?types=all&prefix=3"
+PATH = "/v1/watch?prefix=3"
 
 
 class Watcher:

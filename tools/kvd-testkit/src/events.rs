@@ -22,9 +22,9 @@ pub struct EventStream {
 pub struct Block {
     /// All comment lines, concatenated.
     pub comment: String,
-    /// The event ID from which a client can resume.
+    /// The revision in the event ID, unless the watch covers several partitions.
     pub id: Option<u64>,
-    /// The event ID in a watch of several partitions.
+    /// The complete event ID, from which a client can resume.
     pub ids: Option<String>,
     pub event: Option<String>,
     /// The payload. A block without data is not an event.
@@ -106,8 +106,11 @@ impl Block {
     fn with_line(mut self, line: &str) -> Block {
         match line.split_once(": ").expect("a name, a colon and a space, or a comment") {
             ("", comment) => self.comment.push_str(comment),
-            ("id", ids) if ids.contains('-') => self.ids = Some(ids.to_owned()),
-            ("id", id) => self.id = Some(id.parse().expect("an id is a revision")),
+            ("id", ids) => {
+                let revision = ids.split_once('.').map_or(ids, |(revision, _)| revision);
+                self.id = (!ids.contains('-')).then(|| revision.parse().expect("an id starts with a revision"));
+                self.ids = Some(ids.to_owned());
+            }
             ("event", event) => self.event = Some(event.to_owned()),
             ("data", data) => assert!(self.data.replace(data.to_owned()).is_none(), "data is one line"),
             (name, _) => panic!("no such field: {name}"),

@@ -14,6 +14,7 @@ use crate::escape::escape;
 fn named<'e>(event: &'e WatchEvent<'_>) -> (&'static str, Option<&'e Key<'e>>) {
     match event {
         WatchEvent::Set { key, .. } => ("set", Some(key)),
+        WatchEvent::Patched { key, .. } => ("patch", Some(key)),
         WatchEvent::Removed { key, reason } => (removal_name(*reason), Some(key)),
         WatchEvent::Cleared => ("clear", None),
     }

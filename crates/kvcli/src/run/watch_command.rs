@@ -186,7 +186,9 @@ impl Burst {
         self.revision = typed.commit.revision;
         for event in &typed.commit.events {
             match event {
-                WatchEvent::Set { key, .. } | WatchEvent::Removed { key, .. } => self.add_key(key.as_bytes()),
+                WatchEvent::Set { key, .. } | WatchEvent::Patched { key, .. } | WatchEvent::Removed { key, .. } => {
+                    self.add_key(key.as_bytes())
+                }
                 WatchEvent::Cleared => self.is_incomplete = true,
             }
         }

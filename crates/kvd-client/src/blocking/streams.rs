@@ -2,7 +2,6 @@
 //! resume the stream.
 
 use super::Client;
-use crate::cursor::Content;
 use crate::{Delivery, Error, Subscriber, TypedWatch, TypedWatched, Watch, WatchOptions, Watched};
 
 impl Client {
@@ -15,12 +14,12 @@ impl Client {
     /// Returns an endless iterator over the changes after this call. It is like [`open_watch`](Client::open_watch), but
     /// leaves errors to the iterator. After an error, the next call tries to resume the watch.
     pub fn watch(&self, options: WatchOptions) -> impl Iterator<Item = Result<Watched, Error>> {
-        self.events(Watch::early(&self.client, Content::Strings, options), Watch::next)
+        self.events(Watch::early(&self.client, options), Watch::next)
     }
 
     /// Like [`watch`](Client::watch), but also reports the edits of collections.
     pub fn watch_all_types(&self, options: WatchOptions) -> impl Iterator<Item = Result<TypedWatched, Error>> {
-        let watch = Watch::early(&self.client, Content::AllTypes, options);
+        let watch = Watch::early(&self.client, options);
         self.events(TypedWatch::new(watch), TypedWatch::next)
     }
 

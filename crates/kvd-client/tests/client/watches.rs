@@ -53,8 +53,9 @@ async fn broken_stream_resumes_after_last_complete_event() {
     let mut watch = Client::new(&server.url).unwrap().watch(options);
     assert_eq!(revisions(&mut watch, 4).await, [41, 42, 43, 51]);
 
-    let resumed = |id: u64| ("GET /v1/watch?prefix=p%2F&ids=timeline".to_owned(), Some(format!("last-event-id: {id}")));
-    let first = ("GET /v1/watch?prefix=p%2F&from=41&ids=timeline".to_owned(), None);
+    let resumed =
+        |id: u64| ("GET /v1/watch?prefix=p%2F&types=all&ids=timeline".to_owned(), Some(format!("last-event-id: {id}")));
+    let first = ("GET /v1/watch?prefix=p%2F&from=41&types=all&ids=timeline".to_owned(), None);
     assert_eq!(recorded_requests(&server), [first, resumed(42), resumed(42), resumed(50)]);
 }
 
@@ -66,8 +67,8 @@ async fn stream_broken_before_first_event_resumes_at_its_start() {
     assert_eq!(
         recorded_requests(&server),
         [
-            ("GET /v1/watch?prefix=&ids=timeline".to_owned(), None),
-            ("GET /v1/watch?prefix=&from=41&ids=timeline".to_owned(), None)
+            ("GET /v1/watch?prefix=&types=all&ids=timeline".to_owned(), None),
+            ("GET /v1/watch?prefix=&from=41&types=all&ids=timeline".to_owned(), None)
         ]
     );
 }
@@ -82,7 +83,10 @@ async fn slow_watcher_is_notified_and_resumes_at_oldest_revision() {
     let Watched::Lagged(lagged) = watch.next().await.unwrap() else { panic!("expected a lagged event") };
     assert_eq!((lagged.revision, lagged.oldest), (Revision(41), Revision(90)));
     assert_eq!(revisions(&mut watch, 1).await, [90]);
-    assert_eq!(recorded_requests(&server)[1], ("GET /v1/watch?prefix=&from=90&ids=timeline".to_owned(), None));
+    assert_eq!(
+        recorded_requests(&server)[1],
+        ("GET /v1/watch?prefix=&from=90&types=all&ids=timeline".to_owned(), None)
+    );
 }
 
 #[tokio::test]

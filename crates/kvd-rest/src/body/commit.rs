@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair};
 use super::{Format, Message};
+use crate::collections::ValueType;
 use crate::database::shown;
 
 /// The changes that one commit made to the watched keys.
@@ -36,6 +37,16 @@ pub enum WatchEvent<'a> {
         expires_at_ms: Option<u64>,
         /// The new value.
         value: Bytes,
+    },
+    /// A collection was created or changed. A watch of all types reports a [`Patch`](crate::collections::Patch) with the edits
+    /// instead.
+    Patched {
+        /// The key.
+        key: Key<'a>,
+        /// The new entity tag.
+        etag: Etag,
+        /// The type of the collection.
+        value_type: ValueType,
     },
     /// A key was removed.
     Removed {
@@ -70,6 +81,8 @@ pub(crate) struct EventWire<'a> {
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key_b64: Option<Base64<'a>>,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    value_type: Option<ValueType>,
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<EtagText>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,6 +106,7 @@ struct CommitWire<'a> {
 }
 
 const SET: &str = "set";
+pub(super) const PATCH: &str = "patch";
 const CLEAR: &str = "clear";
 const REMOVALS: [(Reason, &str); 3] =
     [(Reason::Asked, "delete"), (Reason::Expired, "expire"), (Reason::Evicted, "evict")];
@@ -109,8 +123,9 @@ impl<'a> WatchEvent<'a> {
                 value: Bytes::clone(value),
             },
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
-            // To a watch of strings, a new collection is the removal of any string that it replaces.
-            Effect::Patch { key, .. } => WatchEvent::Removed { key: key.borrow(), reason: Reason::Asked },
+            Effect::Patch { key, kind, .. } => {
+                WatchEvent::Patched { key: key.borrow(), etag, value_type: ValueType::of(*kind) }
+            }
             Effect::Delta { .. } => unreachable!("a watch replaces a delta with the whole value"),
             Effect::Clear(_) => WatchEvent::Cleared,
         }
@@ -134,6 +149,9 @@ impl<'a> EventWire<'a> {
                 expires_at_ms: *expires_at_ms,
                 ..named(SET, key)
             },
+            WatchEvent::Patched { key, etag, value_type } => {
+                EventWire { value_type: Some(*value_type), etag: Some(EtagText(*etag)), ..named(PATCH, key) }
+            }
             WatchEvent::Removed { key, reason } => {
                 let (_, op) = REMOVALS.iter().find(|(candidate, _)| candidate == reason).expect(
                     "REMOVALS covers every \
@@ -163,13 +181,19 @@ impl<'a> EventWire<'a> {
             return Ok(WatchEvent::Removed { key, reason: *reason });
         }
 
+        let etag = self.etag.map(|EtagText(tag)| tag).ok_or_else(|| lacks("`etag`"));
+        if self.op == PATCH {
+            let value_type = self.value_type.ok_or_else(|| lacks("`type`"))?;
+            return Ok(WatchEvent::Patched { key, etag: etag?, value_type });
+        }
+
         if self.op != SET {
             return Err(InvalidMessage::invalid("#/events", format!("unknown `op`: `{}`", self.op)));
         }
         let value = unpair((self.value, self.value_b64)).ok_or_else(|| lacks("`value` or `value_b64`"))?;
         Ok(WatchEvent::Set {
             key,
-            etag: self.etag.map(|EtagText(tag)| tag).ok_or_else(|| lacks("`etag`"))?,
+            etag: etag?,
             content_type: self.content_type.and_then(MediaType::stored),
             expires_at_ms: self.expires_at_ms,
             value: Bytes::from(value.into_owned()),

@@ -1,4 +1,4 @@
-//! The `patch` events of a watch with `types=all`. The server writes them as JSON, one edit at a time.
+//! The `patch` events of a watch. The server writes them as JSON, one edit at a time.
 
 use std::borrow::Cow;
 
@@ -10,13 +10,11 @@ use serde_json::value::RawValue;
 
 use super::Format;
 use super::codec::{InvalidMessage, decode_untracked, encode};
-use super::commit::{EventWire, WatchCommit};
+use super::commit::{EventWire, PATCH, WatchCommit};
 use super::field::{Base64, EtagText, Object, Plain, pair, unpair};
 use super::member::{MemberWire, bytes_of, unknown_member};
 use crate::collections::{Member, MemberEdit, Patch, ValueType, page};
 use crate::database::shown;
-
-const PATCH: &str = "patch";
 
 /// The changes that one commit made to watched keys of any type. A key occurs at most once.
 #[derive(Clone, Debug, PartialEq)]

@@ -230,7 +230,7 @@ pub(crate) static ROUTES: &[Route] = &[
             .watch()
             .streamed()
             .db(DbField::Keys)
-            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds", "WatchGaps"])
+            .fields(&["Watched", "From", "LastEventId", "Enc", "WatchFormat", "WatchGaps"])
             .success_responses(
                 &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
                 &[410],

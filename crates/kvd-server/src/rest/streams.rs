@@ -37,7 +37,7 @@ pub(super) async fn watch(
 ) -> Result<Response<Outgoing>, Problem> {
     let StreamRequest { service, store, principal, head, timer } = stream;
     let filter = watch.filter.clone().into_owned();
-    let Watch { base64, all_types, as_import, timelines, .. } = watch;
+    let Watch { base64, as_import, .. } = watch;
     let watching = match store.watch(principal, watch, |count| Ok(EventId::of_request(&head.headers, count)?)).await {
         // The leader may retain older commits than this follower. This error makes `dispatch` proxy the request.
         Err(StoreError::CommitsNotKept(_)) | Ok(Watching::Lagged(_)) if is_follower => return Err(Problem::no_leader()),
@@ -59,7 +59,7 @@ pub(super) async fn watch(
     let streaming = timer.stream_begins(true);
     Ok(head.map(|()| match watching {
         Watching::Local(watch) => {
-            let options = WatchOptions { filter, base64, all_types, as_import, timelines, epoch };
+            let options = WatchOptions { filter, base64, as_import, epoch };
             streamed(service.watches.begin(watch, options, guard, &timer.account, streaming))
         }
         Watching::Merged(watch) => {

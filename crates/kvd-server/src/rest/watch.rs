@@ -98,12 +98,8 @@ pub(crate) struct WatchOptions {
     pub(crate) filter: Filter<'static>,
     /// Whether values are always encoded as base64.
     pub(crate) base64: bool,
-    /// Whether changes to collections are sent as `patch` events.
-    pub(crate) all_types: bool,
     /// Whether the changes of all databases are sent as records for an import.
     pub(crate) as_import: bool,
-    /// Whether event IDs name their timeline.
-    pub(crate) timelines: bool,
     pub(crate) epoch: Epoch,
 }
 
@@ -233,9 +229,8 @@ impl Events {
                 let etag = Etag { epoch: self.options.epoch, revision: commit.revision() };
                 Writing {
                     text: CommitEncoder::new(etag, self.options.base64)
-                        .with_all_types(self.options.all_types)
                         .with_import_format(self.options.as_import)
-                        .with_timeline(self.timeline_at(commit.revision())),
+                        .with_timeline(self.watch.timeline_at(commit.revision())),
                     cursor: EffectCursor::default(),
                     whole: None,
                     charge: self.account.charge(),
@@ -323,13 +318,9 @@ impl Events {
         }
     }
 
-    fn timeline_at(&self, revision: Revision) -> Option<u32> {
-        self.options.timelines.then(|| self.watch.timeline_at(revision)).flatten()
-    }
-
     fn write_current_position(&mut self, comment: &str, frame: &mut Vec<u8>) {
         let revision = self.watch.position();
-        write_position(comment, WatchPosition { revision, timeline: self.timeline_at(revision) }, frame);
+        write_position(comment, WatchPosition { revision, timeline: self.watch.timeline_at(revision) }, frame);
         self.passed_bytes = 0;
     }
 }

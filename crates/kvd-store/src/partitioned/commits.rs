@@ -59,7 +59,7 @@ pub(crate) struct Commits {
     /// Whether to wait for new events if there are none yet.
     #[n(5)]
     pub(crate) waits: bool,
-    /// Whether changes to collections are sent as `patch` events. `None` means false.
+    /// Always true. Without it, a node of version 0.6 sends no `patch` events.
     #[n(6)]
     pub(crate) all_types: Option<bool>,
     /// Whether all databases are sent as records for an import. `None` means false.
@@ -254,7 +254,6 @@ impl Commits {
         let filter = self.filter();
         let etag = Etag { epoch: engine.epoch(), revision: commit.revision() };
         let mut text = CommitEncoder::new(etag, self.base64)
-            .with_all_types(self.all_types == Some(true))
             .with_import_format(self.as_import.is_some())
             .in_partition(self.partition);
 
@@ -294,7 +293,7 @@ impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
         store: &Rc<Partitioned>,
-        Watch { filter, from, base64, all_types, as_import, timelines, reports_gaps, .. }: Watch<'_>,
+        Watch { filter, from, base64, as_import, reports_gaps, .. }: Watch<'_>,
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<MergedWatch, StoreError> {
         let (partitions, is_prefix, key) = match filter.into_owned() {
@@ -316,9 +315,9 @@ impl MergedWatch {
             is_prefix,
             base64,
             waits: false,
-            all_types: all_types.then_some(true),
+            all_types: Some(true),
             as_import: as_import.then_some(true),
-            timelines: timelines.then_some(true),
+            timelines: Some(true),
         };
         let start = |(index, partition)| {
             let seen = seen.as_ref().map(|seen: &EventId| seen.0[index]);
@@ -389,12 +388,8 @@ fn start_of(
         if revision > newest {
             return Ok(Err(gone(newest)));
         }
-        if revision == newest && request.timelines.is_none() && seen_timeline.is_none() {
-            return Ok(Ok(revision.into()));
-        }
 
-        let polled =
-            poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
+        let polled = poll_replicas(store, &Commits { after: revision.0, ..request.clone() }).await?;
         let (oldest, timelines) = match polled {
             Polled::Events(.., timelines) | Polled::Records(.., timelines) => (None, timelines),
             // The watch's first poll finds the same gap, and reports it.
@@ -409,7 +404,7 @@ fn start_of(
         if let Some(oldest) = oldest {
             return Ok(Err(gone(oldest)));
         }
-        Ok(Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) }))
+        Ok(Ok(WatchPosition { revision, timeline: timelines.id_at(revision) }))
     })
 }
 

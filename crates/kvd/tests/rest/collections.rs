@@ -4,19 +4,20 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use kvd_client::{
-    Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, ListOptions, ListValues, Member,
-    MemberEdit, MemberOptions, TypedWatched, ValueType, WatchEvent, WatchOptions, Watched,
+    Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, Key, ListOptions, ListValues,
+    Member, MemberEdit, MemberOptions, TypedWatched, ValueType, WatchEvent, WatchOptions, Watched,
 };
-use kvd_testkit::{Nodes, RawResponse, Server};
+use kvd_testkit::{EventStream, Nodes, RawResponse, Server};
 use serde_json::{Value, json};
 
 use super::support::{ask, begin, client, code, json};
 
-const CHECKS: [fn(&Server); 7] = [
+const CHECKS: [fn(&Server); 8] = [
     string_operations_fail_and_change_nothing,
     members_of_every_type_are_changed,
     pages_cover_large_collections,
-    watches_show_patches_only_on_request,
+    plain_watches_report_every_type,
+    client_watches_report_patches,
     resumed_watches_get_whole_values_for_deltas,
     exports_round_trip,
     import_modes_apply_to_whole_keys,
@@ -186,7 +187,35 @@ fn pages_cover_large_collections(server: &Server) {
     }
 }
 
-fn watches_show_patches_only_on_request(server: &Server) {
+fn plain_watches_report_every_type(server: &Server) {
+    let mut streams = ["", "&types=all&ids=timeline"]
+        .map(|query| EventStream::open(server.address(), &format!("/v1/watch?prefix=%7Bp%7D{query}"), ""));
+
+    for (kind, members) in [
+        ("hash", json!({"a": "1"})),
+        ("set", json!(["a"])),
+        ("list", json!(["a"])),
+        ("zset", json!({"a": 1})),
+        ("stream", json!({"a": "1"})),
+    ] {
+        let key = format!("%7Bp%7D{kind}");
+        assert_eq!(post(server, &format!("add/{key}"), json!({"type": kind, "members": members})).status, 200);
+        assert_eq!(ask(server.address(), &format!("PUT /v1/ttl/{key}?ttl=1h"), b"").status, 204);
+
+        for is_new in [true, false] {
+            let [plain, explicit] = streams.each_mut().map(EventStream::next_event);
+            assert_eq!((&plain.ids, &plain.data), (&explicit.ids, &explicit.data));
+            assert!(plain.ids.unwrap().contains('.'), "the ID has a timeline");
+
+            let commit: Value = serde_json::from_str(&plain.data.unwrap()).unwrap();
+            let event = &commit["events"][0];
+            assert_eq!((&event["op"], &event["type"]), (&json!("patch"), &json!(kind)), "{commit}");
+            assert_eq!(event["base"].is_null(), is_new, "{commit}");
+        }
+    }
+}
+
+fn client_watches_report_patches(server: &Server) {
     let client = client(server);
     let always = ChangeOptions::default();
     let created = client.add_members("{w}l", ValueType::List, &values(5_000), &always).unwrap().etag.unwrap();
@@ -194,11 +223,17 @@ fn watches_show_patches_only_on_request(server: &Server) {
     client.set("{w}s", "text").unwrap();
     let options = WatchOptions { prefix: b"{w}".to_vec(), from: Some(created.revision) };
 
-    let events = client.watch(options.clone()).take(2).map(|watched| match watched.unwrap() {
+    let events = client.watch(options.clone()).take(3).map(|watched| match watched.unwrap() {
         Watched::Commit(commit) => commit.events,
         lagged => panic!("{lagged:?}"),
     });
-    assert!(matches!(events.flatten().collect::<Vec<_>>()[..], [WatchEvent::Removed { .. }, WatchEvent::Set { .. }]));
+    let events: Vec<_> = events.flatten().collect();
+    assert!(
+        matches!(events[..], [WatchEvent::Patched { .. }, WatchEvent::Patched { .. }, WatchEvent::Set { .. }]),
+        "{events:?}"
+    );
+    let key = Key::new(&b"{w}l"[..]).unwrap();
+    assert_eq!(events[0], WatchEvent::Patched { key, etag: created, value_type: ValueType::List });
 
     let patches = client.watch_all_types(options).take(2).flat_map(|watched| match watched.unwrap() {
         TypedWatched::Commit(commit) => commit.patches,

@@ -113,8 +113,8 @@ fn watch(context: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered
         let events = commit.events.iter().filter_map(|event| match event {
             WatchEvent::Set { key, value, .. } => Some((text(key.as_bytes()), Some(text(value)))),
             WatchEvent::Removed { key, .. } => Some((text(key.as_bytes()), None)),
-            // This event comes from the previous round's cleanup and does not identify a partition.
-            WatchEvent::Cleared => None,
+            // A clear comes from the previous round's cleanup and does not identify a partition. The watched keys are strings.
+            WatchEvent::Cleared | WatchEvent::Patched { .. } => None,
         });
         let events: Vec<Change> = events.collect();
         let Some((key, _)) = events.first() else { continue };

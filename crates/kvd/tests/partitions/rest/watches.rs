@@ -10,7 +10,7 @@ use super::{PARTITIONS, client, expect_problem, partition_of, send};
 /// Returns the data and the ID of the next event.
 fn next(stream: &mut EventStream) -> (Value, String) {
     let block = stream.next_event();
-    (serde_json::from_str(&block.data.unwrap()).unwrap(), block.ids.or(block.id.map(|id| id.to_string())).unwrap())
+    (serde_json::from_str(&block.data.unwrap()).unwrap(), block.ids.unwrap())
 }
 
 fn key(data: &Value) -> String {
@@ -36,7 +36,8 @@ pub(super) fn watch_covers_all_partitions_and_resumes_on_any_node(nodes: &Nodes)
     }
 
     let (data, id) = next(&mut EventStream::open(nodes[3].address(), &format!("/v1/watch?key=a&from={revision}"), ""));
-    assert_eq!((key(&data), id), ("a".to_owned(), revision.to_string()));
+    assert_eq!(key(&data), "a");
+    assert!(id.starts_with(&format!("{revision}.")), "{id}");
 
     let mut all = EventStream::open(nodes[3].address(), "/v1/watch?db=1&from=1", "");
     assert_eq!(next(&mut all).0["events"][0]["value"], "elsewhere");

@@ -99,8 +99,8 @@ impl Checker {
     }
 
     /// Validates one server-sent event of a watch against the schema.
-    pub(super) fn check_event(&mut self, Block { id, ids, event, data, .. }: Block) {
-        let fields = [("id", ids.or(id.map(|id| id.to_string()))), ("event", event), ("data", data)];
+    pub(super) fn check_event(&mut self, Block { ids, event, data, .. }: Block) {
+        let fields = [("id", ids), ("event", event), ("data", data)];
         let event = Value::Object(
             fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?.into()))).collect(),
         );

@@ -71,7 +71,12 @@ fn has_type(value: &Value, name: &str) -> bool {
 fn matches(pattern: &str, text: &str) -> bool {
     let is_number = |text: &str| text.parse::<u64>().is_ok_and(|number| number.to_string() == text);
     match pattern {
-        "^[0-9]+(-[0-9]+)*$" => text.split('-').all(is_number),
+        r"^[0-9]+(\.[0-9a-f]+)?(-[0-9]+(\.[0-9a-f]+)?)*$" => {
+            text.split('-').all(|position| match position.split_once('.') {
+                Some((revision, timeline)) => is_number(revision) && u32::from_str_radix(timeline, 16).is_ok(),
+                None => is_number(position),
+            })
+        }
         "^[0-9a-f]{8}-(0|[1-9][0-9]{0,19})$" => text.split_once('-').is_some_and(|(epoch, revision)| {
             epoch.len() == 8
                 && epoch.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
