@@ -41,9 +41,9 @@ def request(
         connection.close()
 
 
-def find_master(address: str) -> str:
+def find_master(address: str, *, tls: bool = False) -> str:
     """Returns the HOST:PORT that a node reports to Sentinel clients, or an empty string if it reports no leader."""
-    with Connection(26679, address) as connection:
+    with Connection(26679, address, tls=ssl._create_unverified_context() if tls else None) as connection:
         [reply] = connection.pipeline([("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")])
     return b":".join(reply).decode() if isinstance(reply, list) else ""
 
@@ -60,8 +60,9 @@ def find_slot_owners(address: str, token: str) -> set[str]:
 class Load:
     """Each request goes to a random one of `endpoints()`, and is retried once."""
 
-    def __init__(self, endpoints: Callable[[], list[str]], token: str) -> None:
+    def __init__(self, endpoints: Callable[[], list[str]], token: str, *, tls: bool = False) -> None:
         self.endpoints, self.token, self.is_stopped = endpoints, token, False
+        self.tls = tls
         self.acknowledged: list[str] = []
         self.failures: list[str] = []
         self.stale: list[str] = []
@@ -73,7 +74,7 @@ class Load:
         status, text = 0, "no endpoint is ready"
         for _ in range(2):
             if addresses := self.endpoints():
-                status, text = request(random.choice(addresses), method, path, self.token, body)
+                status, text = request(random.choice(addresses), method, path, self.token, body, tls=self.tls)
             if 0 < status < 500:
                 return status, text
         self.failures.append(f"{time.strftime('%X')} {method} {path}: {status} {text}")

@@ -4,6 +4,8 @@ import base64
 import json
 import secrets
 import shutil
+import socket
+import ssl
 import time
 from typing import Any
 
@@ -59,9 +61,9 @@ class Release:
     def kubectl(self, *arguments: object, stdin: str = "") -> str:
         return output(kubernetes_program("kubectl"), *self.options, *arguments, stdin=stdin, timeout_s=TOOL_TIMEOUT_S)
 
-    def apply(self, *values: str) -> None:
+    def apply(self, *values: str, reuse: bool = True) -> None:
         options = [f"--set={value}" for value in (f"mode={self.namespace}", f"replicas={self.replicas}", *values)]
-        self.helm("upgrade", "--install", "--reuse-values", "kvd", CHART, *options)
+        self.helm("upgrade", "--install", "--reuse-values" if reuse else "--reset-values", "kvd", CHART, *options)
         self.kubectl("rollout", "status", "statefulset/kvd", "--timeout=300s")
         wait_until("the pods", lambda: len(self.pods()) == self.replicas)
 
@@ -76,7 +78,7 @@ class Release:
         self.cluster.call("PATCH", f"namespaces/{self.namespace}/secrets/kvd", {"data": data})
 
     def get(self, pod: Pod, path: str) -> dict[str, Any]:
-        status, text = request(pod.container.address, "GET", path, self.secret("admin.token"))
+        status, text = request(pod.container.address, "GET", path, self.secret("admin.token"), tls=True)
         return dict(json.loads(text)) if status == 200 else {}
 
     def wait_until_healthy(self) -> None:
@@ -136,6 +138,49 @@ def test_standalone(lab: Lab, release: Release) -> None:
     release.uninstall()
 
 
+@pytest.mark.parametrize("mode", [Mode.STANDALONE])
+def test_tls_changes_only_on_request(lab: Lab, release: Release) -> None:
+    def certificate() -> dict[str, str]:
+        return dict(release.cluster.call("GET", "namespaces/standalone/secrets/kvd-generated-tls")["data"])
+
+    def status(*, tls: bool) -> int:
+        return request(release.pods()[0].container.address, "GET", "/v1/info", release.secret("admin.token"), tls=tls)[0]
+
+    def expect_refusal() -> None:
+        with pytest.raises(Failure, match="this release has no generated certificate"):
+            release.apply(reuse=False)
+
+    # A new release uses TLS, and a client that trusts the generated authority can verify the server.
+    release.apply()
+    generated = certificate()
+    context = ssl.create_default_context(cadata=base64.b64decode(generated["ca.crt"]).decode())
+    for port in (7480, 6679):
+        with socket.create_connection((release.pods()[0].container.address, port)) as connection:
+            context.wrap_socket(connection, server_hostname="kvd.standalone.svc").close()
+    assert status(tls=True) == 200
+    assert status(tls=False) != 200
+
+    for values, reuse in [((), True), ((), False), (("tls.enabled=true",), False)]:
+        release.apply(*values, reuse=reuse)
+        assert certificate() == generated
+
+    # Plain text stays until the values ask for TLS.
+    release.apply("tls.enabled=false")
+    assert status(tls=False) == 200
+    expect_refusal()
+    release.apply("tls.enabled=true")
+    assert status(tls=True) == 200
+
+    # An upgrade that forgets the release's own certificate does not replace it.
+    directory = lab.directory / "tls"
+    output(lab.kvd, "cert", "new", directory, "--host", "kvd.standalone.svc")
+    release.kubectl("create", "secret", "tls", "own", f"--cert={directory}/server.pem", f"--key={directory}/server.key")
+    release.apply("tls.secretName=own", reuse=False)
+    expect_refusal()
+
+    release.uninstall()
+
+
 def rotate_secret(release: Release) -> None:
     pods = release.pods()
 
@@ -168,10 +213,10 @@ def test_cluster(release: Release, mode: Mode) -> None:
     else:
         release.apply("zones=true", "sentinel.enabled=true")
 
-    load = Load(lambda: [pod.container.address for pod in release.pods()], release.secret("admin.token"))
+    load = Load(lambda: [pod.container.address for pod in release.pods()], release.secret("admin.token"), tls=True)
     check("the first start")
     pod_addresses = {f"kvd-{number}.kvd-nodes.{release.namespace}.svc.cluster.local:6679" for number in range(release.replicas)}
-    wait_until("the master", lambda: all(find_master(pod.container.address) in pod_addresses for pod in release.pods()))
+    wait_until("the master", lambda: all(find_master(pod.container.address, tls=True) in pod_addresses for pod in release.pods()))
     assert "healthy" in release.pods()[0].container.execute("/bin/kvcli", "status", "--json")
     assert "kvd_" in release.pods()[0].container.execute("/bin/kvd", "token", "create", "app", "--read")
 

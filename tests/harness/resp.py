@@ -2,6 +2,7 @@
 
 import re
 import socket
+import ssl
 from collections.abc import Sequence
 from typing import Any, Self
 
@@ -29,9 +30,11 @@ def is_error(reply: object, prefix: str = "") -> bool:
 
 
 class Connection:
-    def __init__(self, port: int, address: str = "127.0.0.1") -> None:
+    def __init__(self, port: int, address: str = "127.0.0.1", *, tls: ssl.SSLContext | None = None) -> None:
         self._socket = socket.create_connection((address, port), TIMEOUT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self._socket = tls.wrap_socket(self._socket)
         self._reader = hiredis.Reader()
 
     def __enter__(self) -> Self:

@@ -25,7 +25,10 @@ auth:
   existingSecret: ""
 
 tls:
-  # A Secret of the type kubernetes.io/tls. If it is set, all client ports use TLS.
+  # All client ports use TLS unless this is false, which sends tokens and data unencrypted. An installed release switches to a
+  # generated certificate only if this is true.
+  enabled: null
+  # A Secret of the type kubernetes.io/tls. By default, the chart generates a certificate, and keeps it across upgrades.
   secretName: ""
 
 sentinel:

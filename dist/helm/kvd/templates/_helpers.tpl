@@ -17,6 +17,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- .Values.auth.existingSecret | default (include "kvd.name" .) -}}
 {{- end -}}
 
+{{/* The Secret with the certificate of the client ports, or nothing if they use plain text. */}}
+{{- define "kvd.tlsSecretName" -}}
+{{- if ne (toString .Values.tls.enabled) "false" -}}
+{{- .Values.tls.secretName | default (printf "%s-generated-tls" (include "kvd.name" .)) -}}
+{{- else if .Values.tls.secretName -}}
+{{- fail "tls.enabled is false, but tls.secretName is set. Set tls.enabled=true for TLS, or tls.secretName= for plain text" -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The domain of the headless service, in which each pod has a name. */}}
 {{- define "kvd.nodeDomain" -}}
 {{ include "kvd.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -26,15 +35,21 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- printf "%s-{0..%d}.%s:7490" (include "kvd.name" .) (sub (int .Values.replicas) 1) (include "kvd.nodeDomain" .) -}}
 {{- end -}}
 
-{{/* All settings except the list of nodes, which changes without a restart. */}}
-{{- define "kvd.settings" -}}
+{{/* The names of the service and of the pods, as a JSON array. */}}
+{{- define "kvd.hosts" -}}
 {{- $name := include "kvd.name" . -}}
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}
-{{- $wildcard := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}
-{{- $listen := printf "%s%s" (ternary "tls:" "" (ne .Values.tls.secretName "")) $wildcard -}}
-{{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)
-  (printf "*.%s" (include "kvd.nodeDomain" .))
+{{- list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)
+  (printf "*.%s" (include "kvd.nodeDomain" .)) | toJson
 -}}
+{{- end -}}
+
+{{/* All settings except the list of nodes, which changes without a restart. */}}
+{{- define "kvd.settings" -}}
+{{- $wildcard := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}
+{{- $scheme := ternary "" "tls:" (empty (include "kvd.tlsSecretName" .)) -}}
+{{- $listen := printf "%s%s" $scheme $wildcard -}}
+{{- $hosts := include "kvd.hosts" . | fromJsonArray -}}
 {{- $settings := dict
   "server.listen" (printf "%s:7480" $listen)
   "resp.listen" (printf "%s:6679" $listen)
@@ -46,7 +61,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- else -}}
   {{- $_ := set $settings "security.insecure_no_auth" true -}}
 {{- end -}}
-{{- if .Values.tls.secretName -}}
+{{- if include "kvd.tlsSecretName" . -}}
   {{- $_ := merge $settings (dict "tls.cert" "/etc/kvd-tls/tls.crt" "tls.key" "/etc/kvd-tls/tls.key") -}}
   {{- /* kvcli in the pod uses the second address, because the certificate need not be valid for localhost. */ -}}
   {{- $_ := set $settings "server.listen" (list (printf "%s:7480" $listen) "127.0.0.1:7479") -}}
@@ -60,7 +75,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   {{- $_ := set $settings "sentinel.auth" (.Values.sentinel.auth | default false) -}}
   {{- /* A member is reported under its pod's name. A standalone server would be reported under its IP address, which changes. */ -}}
   {{- if eq .Values.mode "standalone" -}}
-    {{- $_ := set $settings "resp.advertise" (printf "%s%s.svc:6679" (ternary "tls:" "" (ne .Values.tls.secretName "")) $service) -}}
+    {{- $_ := set $settings "resp.advertise" (printf "%s%s.%s.svc:6679" $scheme (include "kvd.name" .) .Release.Namespace) -}}
   {{- end -}}
 {{- end -}}
 {{- if ne .Values.mode "standalone" -}}

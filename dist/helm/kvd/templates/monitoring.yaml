@@ -1,4 +1,5 @@
 {{- if .Values.monitoring.podMonitor }}
+{{- $tlsSecret := include "kvd.tlsSecretName" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -10,18 +11,18 @@ spec:
   podMetricsEndpoints:
     - port: http
       path: /metrics
-      {{- if .Values.tls.secretName }}
+      {{- if $tlsSecret }}
       scheme: https
       {{- if .Values.monitoring.tlsConfig }}
       tlsConfig: {{ toJson .Values.monitoring.tlsConfig }}
       {{- else }}
       {{- /* Without a CA, Prometheus trusts the server's own certificate. The Secret may not exist yet. */}}
-      {{- $files := (lookup "v1" "Secret" .Release.Namespace .Values.tls.secretName).data | default dict }}
+      {{- $files := (lookup "v1" "Secret" .Release.Namespace $tlsSecret).data | default dict }}
       {{- $lacksCa := and (hasKey $files "tls.crt") (empty (get $files "ca.crt")) }}
       tlsConfig:
         serverName: {{ include "kvd.name" . }}.{{ .Release.Namespace }}.svc
         ca:
-          secret: {name: {{ .Values.tls.secretName }}, key: {{ ternary "tls.crt" "ca.crt" $lacksCa }}}
+          secret: {name: {{ $tlsSecret }}, key: {{ ternary "tls.crt" "ca.crt" $lacksCa }}}
       {{- end }}
       {{- end }}
       {{- if .Values.auth.enabled }}

@@ -1,6 +1,7 @@
 {{- $name := include "kvd.name" . }}
 {{- $isCluster := ne .Values.mode "standalone" }}
-{{- $scheme := ternary "HTTPS" "HTTP" (ne .Values.tls.secretName "") }}
+{{- $tlsSecret := include "kvd.tlsSecretName" . }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty $tlsSecret) }}
 {{- $installed := dig "metadata" "annotations" "kvd/mode" .Values.mode (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- if ne $installed .Values.mode }}
 {{- fail (printf "this release has the mode %s, which cannot be changed. Install a new release, and copy the data with kvcli export and import" $installed) }}
@@ -49,7 +50,7 @@ spec:
             {{- if .Values.auth.enabled }}
             - {name: KVD_TOKEN_FILE, value: /etc/kvd-secrets/admin.token}
             {{- end }}
-            {{- if .Values.tls.secretName }}
+            {{- if $tlsSecret }}
             - {name: KVD_URL, value: "http://127.0.0.1:7479"}
             {{- end }}
             {{- if .Values.zones }}
@@ -96,7 +97,7 @@ spec:
             - {name: data, mountPath: /var/lib/kvd}
             - {name: config, mountPath: /etc/kvd, readOnly: true}
             - {name: secrets, mountPath: /etc/kvd-secrets, readOnly: true}
-            {{- if .Values.tls.secretName }}
+            {{- if $tlsSecret }}
             - {name: tls, mountPath: /etc/kvd-tls, readOnly: true}
             {{- end }}
             {{- if .Values.backup.caConfigMap }}
@@ -110,10 +111,10 @@ spec:
           secret:
             secretName: {{ include "kvd.secretName" . }}
             defaultMode: 0440
-        {{- if .Values.tls.secretName }}
+        {{- if $tlsSecret }}
         - name: tls
           secret:
-            secretName: {{ .Values.tls.secretName }}
+            secretName: {{ $tlsSecret }}
             defaultMode: 0440
         {{- end }}
         {{- with .Values.backup.caConfigMap }}
