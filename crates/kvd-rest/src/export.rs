@@ -32,7 +32,7 @@ pub struct Export<'a> {
 
 impl<'a> Export<'a> {
     /// Returns the path and query of the request. The client sends the format in `Accept`, and `Selection::ask` adds
-    /// the database.
+    /// the database. The query has a prefix even if it is empty, so that the default is database 0.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/export?");
         push_key(&mut url, "prefix", self.prefix.as_bytes());
@@ -48,9 +48,14 @@ impl<'a> Export<'a> {
         headers: &Headers<'_>,
     ) -> Result<Export<'a>, Problem> {
         let format = negotiate::sequence_format(headers)?;
-        let prefix = query.take_key("prefix", "prefix_b64")?.unwrap_or(Key::empty());
-        let prefix = prefix.in_database(selection.and_then(Selection::one).unwrap_or_default());
-        Ok(Export { prefix, all_databases: selection == Some(Selection::All), sorted: query.take_sort()?, format })
+        let prefix = query.take_key("prefix", "prefix_b64")?;
+        let sorted = query.take_sort()?;
+
+        // A request that selects nothing exports the whole store, so that a plain export is a complete copy of the keys.
+        let default = if prefix.is_some() { Selection::One(Database::ZERO) } else { Selection::All };
+        let selection = selection.unwrap_or(default);
+        let prefix = prefix.unwrap_or(Key::empty()).in_database(selection.one().unwrap_or_default());
+        Ok(Export { prefix, all_databases: selection == Selection::All, sorted, format })
     }
 
     pub fn databases(&self) -> Databases {

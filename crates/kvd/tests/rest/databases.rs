@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_client::blocking::Client;
 use kvd_client::{Command, Delete, Error, ExportOptions, Format, Import, Key, ListOptions, Mode, Set, Txn};
-use kvd_testkit::{EventStream, Server};
+use kvd_testkit::{EventStream, RawConnection, Server};
 use serde_json::{Value, json};
 
 use crate::rest::support::{Session, ask, begin, client, code, json as body};
@@ -137,6 +137,21 @@ fn watch_reports_only_its_own_database() {
 fn exported(client: &Client, sorted: bool, format: Format) -> Vec<u8> {
     let pieces = client.export(ExportOptions { prefix: Vec::new(), sorted, format }).unwrap();
     pieces.flat_map(Result::unwrap).collect()
+}
+
+#[test]
+fn export_covers_all_databases_unless_it_selects_keys() {
+    let server = Server::start_with(&["--in-memory"]);
+    three(&server);
+
+    for (query, items) in [("", 3), ("?sort=key", 3), ("?db=0", 1), ("?prefix=", 1), ("?prefix=a&db=all", 3)] {
+        // The test client does not support the chunked responses of HTTP/1.1.
+        let mut connection = RawConnection::open(server.address());
+        connection.send(format!("GET /v1/export{query} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
+
+        let file = connection.read_response();
+        assert!(file.text().contains(&format!(r#"{{"end":true,"items":{items}}}"#)), "{query}: {}", file.text());
+    }
 }
 
 #[test]

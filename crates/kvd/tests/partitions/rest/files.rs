@@ -31,7 +31,7 @@ pub(super) fn export_round_trips(nodes: &Nodes) {
     let all = |at: usize| client(&nodes[at]).all_databases();
     assert!(records(&export(&all(1), true, Format::Json)) == records(file(&items).as_bytes()));
 
-    let head = send(&nodes[2], "HEAD /v1/export", "");
+    let head = send(&nodes[2], "HEAD /v1/export?db=0", "");
     assert_eq!(head.header("kvd-other-databases"), Some("3"));
     assert_eq!(head.header("kvd-revisions").unwrap().split(", ").count(), 4);
 
