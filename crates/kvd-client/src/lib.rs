@@ -186,8 +186,8 @@ pub use kvd_rest::transaction::Mode;
 pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{
     Check, Condition, ContentType, Cursor, Database, Databases, Delete, Epoch, Etag, ExpiryCondition, HistoryItem,
-    InvalidContentType, Key, KeyTooLong, List, ListSorted, ListValues, Modify, OnFailure, Reason, Revision, Rollback,
-    Rule, Set, Transfer, Ttl, UnknownDatabase,
+    InvalidContentType, Key, KeyTooLong, Kind, List, ListSorted, ListValues, Modify, OnFailure, Reason, Revision,
+    Rollback, Rule, Set, Transfer, Ttl, UnknownDatabase,
 };
 pub use position::Position;
 pub use queue::PopOptions;

@@ -22,7 +22,8 @@ fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<
 }
 
 fn items() -> Vec<HistoryItem> {
-    let item = |revision, gone, size, time_ms| HistoryItem { revision: Revision(revision), gone, size, time_ms };
+    let item =
+        |revision, gone, size, time_ms| HistoryItem { revision: Revision(revision), gone, kind: None, size, time_ms };
     vec![
         item(57, None, 5, Some(1_700_000_000_123)),
         item(50, Some(Reason::Asked), 0, Some(1_700_000_000_000)),

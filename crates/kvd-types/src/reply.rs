@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use crate::{Answer, Entry, Epoch, Error, ItemFailure, Key, Now, Reason, Revision};
+use crate::{Answer, Entry, Epoch, Error, ItemFailure, Key, Kind, Now, Reason, Revision};
 
 /// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +153,8 @@ pub struct HistoryItem {
     pub revision: Revision,
     /// Why the key was removed, or `None` if this version has a value.
     pub gone: Option<Reason>,
+    /// The type of the collection, or `None` for a string or a removal.
+    pub kind: Option<Kind>,
     /// The value's length in bytes, or 0 for a removal.
     pub size: u64,
     /// The Unix time of the commit in milliseconds, or `None` if history was disabled at that time.

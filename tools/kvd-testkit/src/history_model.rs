@@ -125,6 +125,7 @@ impl HistoryModel {
         let item = |version: Version| HistoryItem {
             revision: version.revision,
             gone: version.content.as_ref().err().copied(),
+            kind: None,
             size: version.content.as_ref().map_or(0, |entry| entry.value.len() as u64),
             time_ms: (version.time_ms > 0).then_some(version.time_ms),
         };

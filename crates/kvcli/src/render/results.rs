@@ -180,7 +180,13 @@ mod tests {
 
     #[test]
     fn versions_come_newest_first() {
-        let item = |revision, gone, size, time_ms| HistoryItem { revision: Revision(revision), gone, size, time_ms };
+        let item = |revision, gone, size, time_ms| HistoryItem {
+            revision: Revision(revision),
+            gone,
+            kind: None,
+            size,
+            time_ms,
+        };
         let items = vec![item(58, Some(Reason::Asked), 0, Some(1_763_841_600_123)), item(57, None, 5, None)];
         let history = HistoryAnswer { key: key("a"), items };
         assert_eq!(shown(|out| history_tsv(out, &history)), "58\tdelete\t0\t1763841600123\n57\tset\t5\tnone\n");

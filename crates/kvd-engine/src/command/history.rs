@@ -14,7 +14,7 @@
 //! History depends only on commits, not on time. A read at a given revision always returns the same result or fails,
 //! and an expired key exists until the commit that removes it.
 
-use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision, scratch};
+use kvd_types::{Entry, Error, HistoryItem, Key, Kind, Reply, Revision, scratch};
 
 use crate::command::paged;
 use crate::index::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -108,9 +108,21 @@ pub(crate) fn history(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -
 }
 
 fn item(version: &HistoryVersion<'_>) -> HistoryItem {
-    let (gone, size, time_ms) = match version.content {
-        Content::Value(record) => (None, record.value_size() as u64, record.written_at_ms()),
-        Content::Deleted(removal) => (Some(removal.reason), 0, removal.time_ms),
-    };
-    HistoryItem { revision: version.revision, gone, size, time_ms }
+    let revision = version.revision;
+    match version.content {
+        Content::Value(record) => {
+            let kind =
+                record.collection().map(|collection| collection.kind()).filter(|kind| *kind != Kind::PagedString);
+            HistoryItem {
+                revision,
+                gone: None,
+                kind,
+                size: record.value_size() as u64,
+                time_ms: record.written_at_ms(),
+            }
+        }
+        Content::Deleted(removal) => {
+            HistoryItem { revision, gone: Some(removal.reason), kind: None, size: 0, time_ms: removal.time_ms }
+        }
+    }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{InvalidMessage, decode_seed, decode_untracked, encode};
 use super::field::{Base64, Object, Plain, pair, unpair};
 use super::{Format, Message};
+use crate::collections::ValueType;
 use crate::problem::Problem;
 
 /// The response to `GET /v1/history/{key}`.
@@ -32,6 +33,8 @@ struct HistoryWire<'a> {
 struct VersionWire {
     revision: u64,
     op: Op,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    value_type: Option<ValueType>,
     size: u64,
     /// The commit time, or `null` if it was not recorded.
     time_ms: Option<u64>,
@@ -54,7 +57,8 @@ impl VersionWire {
             Some(Reason::Expired) => Op::Expire,
             Some(Reason::Evicted) => Op::Evict,
         };
-        VersionWire { revision: item.revision.0, op, size: item.size, time_ms: item.time_ms }
+        let value_type = item.kind.map(ValueType::of);
+        VersionWire { revision: item.revision.0, op, value_type, size: item.size, time_ms: item.time_ms }
     }
 
     fn into_item(self) -> HistoryItem {
@@ -64,7 +68,8 @@ impl VersionWire {
             Op::Expire => Some(Reason::Expired),
             Op::Evict => Some(Reason::Evicted),
         };
-        HistoryItem { revision: Revision(self.revision), gone, size: self.size, time_ms: self.time_ms }
+        let kind = self.value_type.and_then(ValueType::kind);
+        HistoryItem { revision: Revision(self.revision), gone, kind, size: self.size, time_ms: self.time_ms }
     }
 }
 

@@ -4,8 +4,8 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use kvd_client::{
-    Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, Key, ListOptions, ListValues,
-    Member, MemberEdit, MemberOptions, TypedWatched, ValueType, WatchEvent, WatchOptions, Watched,
+    Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, Key, Kind, ListOptions,
+    ListValues, Member, MemberEdit, MemberOptions, TypedWatched, ValueType, WatchEvent, WatchOptions, Watched,
 };
 use kvd_testkit::{EventStream, Nodes, RawResponse, Server};
 use serde_json::{Value, json};
@@ -372,6 +372,8 @@ fn old_versions_of_a_collection_are_read_and_restored() {
     assert_eq!(members(&server, &format!("s?rev={revision}")), json!([{"value": "old"}]));
     assert_eq!(code(&ask(server.address(), &format!("GET /v1/keys/s?rev={revision}"), b"")), "wrong-type");
     assert_eq!(client(&server).history("s").unwrap().unwrap().items[1].size, 3);
+    assert_eq!(client(&server).history("s").unwrap().unwrap().items[1].kind, Some(Kind::Set));
+    assert_eq!(json(&ask(server.address(), "GET /v1/history/s", b""))["items"][1]["type"], "set");
 
     assert_eq!(post(&server, "rollback/s", json!({"to_revision": revision})).status, 200);
     assert_eq!(members(&server, "s"), json!([{"value": "old"}]));
