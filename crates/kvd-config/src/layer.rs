@@ -38,6 +38,9 @@ static KNOWN: LazyLock<Table> = LazyLock::new(|| {
         .expect("the defaults are valid TOML")
 });
 
+/// A key that no longer exists. `kvd config init` of 0.2 to 0.6 wrote it to every file, so it causes only a warning.
+const REMOVED: &str = "http.query_encoding";
+
 /// Returns all keys as `section.key`, in order.
 pub fn known_keys() -> impl Iterator<Item = String> {
     KNOWN.iter().flat_map(|(section, keys)| {
@@ -52,6 +55,8 @@ pub struct Layers {
     settings: BTreeMap<String, Setting>,
     /// The values in the configuration file, including those that a later source overrides.
     in_file: BTreeMap<String, Value>,
+    /// The origin of a value for [`REMOVED`].
+    removed_origin: Option<String>,
 }
 
 /// A setting's value and origin.
@@ -96,7 +101,9 @@ impl Layers {
 
         let values: Table = toml::from_str(text).map_err(|error| to_error(error, &keys))?;
         for key in keys {
-            if let Some(value) = find(&values, &key.name) {
+            if key.name == REMOVED {
+                self.removed_origin = Some(location(key.start));
+            } else if let Some(value) = find(&values, &key.name) {
                 self.in_file.insert(key.name.clone(), value.clone());
                 self.settings.insert(key.name, Setting { value: value.clone(), origin: location(key.start) });
             }
@@ -149,6 +156,11 @@ impl Layers {
 
     /// Parses `text` according to the type of the known key `name`, and sets the key.
     fn assign_text(&mut self, name: &str, text: &str, origin: String) -> Result<(), ConfigError> {
+        if name == REMOVED {
+            self.removed_origin = Some(origin);
+            return Ok(());
+        }
+
         let value = match find(&KNOWN, name) {
             Some(Value::Boolean(_)) => text.parse().map_or_else(|_| text.into(), Value::Boolean),
             Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
@@ -200,6 +212,14 @@ impl Layers {
     /// Returns the values in the configuration file, including those that a later source overrides.
     pub fn in_file(&self) -> &BTreeMap<String, Value> {
         &self.in_file
+    }
+
+    /// Returns a warning if a source sets a key that no longer exists.
+    pub(super) fn removed_warning(&self) -> Option<String> {
+        let origin = self.removed_origin.as_ref()?;
+        Some(format!(
+            "{REMOVED} ({origin}) no longer exists, because + in a query is always a space: remove the setting"
+        ))
     }
 
     /// Returns a warning for each duration that is written with the unit `M`.
@@ -278,7 +298,7 @@ pub(super) fn find<'t>(document: &'t Table, name: &str) -> Option<&'t Value> {
 
 /// Checks that `name` is a known key. The error suggests similar names.
 fn check_known(name: &str) -> Result<(), String> {
-    if find(&KNOWN, name).is_some() {
+    if find(&KNOWN, name).is_some() || name == REMOVED {
         return Ok(());
     }
 

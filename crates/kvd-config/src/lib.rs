@@ -346,6 +346,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     let mut warnings = check::warnings(&settings);
     warnings.extend(count_warnings(&resp_limits));
     warnings.extend(layers.months_warnings());
+    warnings.extend(layers.removed_warning());
 
     let config = Config {
         warnings,

@@ -143,11 +143,14 @@ pub(crate) struct Http {
     pub allowed_origins: Vec<String>,
     /// Whether the web console is served.
     pub console: bool,
+    /// Has no effect. It lets the files of earlier releases load.
+    #[serde(skip_serializing)]
+    query_encoding: Option<String>,
 }
 
 impl Default for Http {
     fn default() -> Self {
-        Http { allowed_hosts: Vec::new(), allowed_origins: Vec::new(), console: true }
+        Http { allowed_hosts: Vec::new(), allowed_origins: Vec::new(), console: true, query_encoding: None }
     }
 }
 
