@@ -60,6 +60,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   {{- $_ := set $settings "security.admin_token_file" "/etc/kvd-secrets/admin.token" -}}
 {{- else -}}
   {{- $_ := set $settings "security.insecure_no_auth" true -}}
+  {{- $_ := set $settings "security.tokens" "none" -}}
 {{- end -}}
 {{- if include "kvd.tlsSecretName" . -}}
   {{- $_ := merge $settings (dict "tls.cert" "/etc/kvd-tls/tls.crt" "tls.key" "/etc/kvd-tls/tls.key") -}}
