@@ -10,7 +10,8 @@
 //! | [`JournalSpace::reserve`] | committer | reserves space for a [`BatchSize`]; the last step that can reject the write |
 //! | [`Encoded::new`] | committer | encodes the effects, before the commit has a revision |
 //! | [`Writer::append`] | any, one at a time | fills in the revisions and writes the batches as one record, a *group* |
-//! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`]; with [`Writer::begin_sync`], appends can continue |
+//! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`] |
+//! | [`Writer::begin_sync`] | flusher | starts an fsync during which other threads can append |
 //! | [`Writer::ensure_space`] | flusher | starts the next segment before the current one is full |
 //! | [`Writer::mark`], [`Writer::close`] | flusher | records how much of the journal is durable when no group follows |
 //!

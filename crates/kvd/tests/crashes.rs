@@ -4,6 +4,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use kvd_client::blocking::Client;
 use kvd_testkit::sweep::sweep;
@@ -21,6 +22,8 @@ const SERVERS: [(&[&str], Disk); 4] = [
     (&["--fsync", "off", "--set", "server.workers=1"], Disk::Healthy),
     (&["--set", "server.workers=4", "--set", "storage.snapshot_journal_bytes=1MiB"], Disk::Stalling),
 ];
+
+const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 const PIPELINE_DEPTH: u64 = 16;
 const LARGE_BYTES: usize = 300_000;
@@ -174,7 +177,7 @@ fn kill(seed: u64) -> Result<u64, String> {
                 scope.spawn(writer.connect(&server));
             }
             while writers.iter().any(|writer| writer.acknowledged() < writes_min) {
-                thread::yield_now();
+                thread::park_timeout(POLL_INTERVAL);
             }
 
             let stall = stalled_calls.filter(|_| disk == Disk::Stalling).map(|calls| faults.stall(calls));

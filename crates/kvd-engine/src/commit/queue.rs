@@ -99,22 +99,34 @@ impl LaneWriter {
 
 /// The lanes of all workers.
 #[derive(Default)]
-pub(crate) struct Lanes(Box<[Padded<Lane>; LANES]>);
+pub(crate) struct Lanes {
+    lanes: Box<[Padded<Lane>; LANES]>,
+    /// Has a bit for each lane with commits, so that an append need not load the others.
+    used: u32,
+}
+
+const _: () = assert!(LANES <= u32::BITS as usize);
 
 impl Lanes {
     pub(crate) fn are_empty(&self) -> bool {
-        self.0.iter().all(|lane| lane.is_empty())
+        self.used == 0
     }
 
     /// Queues a worker's staged commits with revisions from `first` on, and returns their size in bytes.
     #[inline]
     pub(crate) fn push(&mut self, writer: &mut LaneWriter, first: Revision) -> u64 {
-        self.0[writer.lane].0.push(&mut writer.staging, first)
+        // A write would move the cache line between the workers at every commit.
+        if self.used & 1 << writer.lane == 0 {
+            self.used |= 1 << writer.lane;
+        }
+        self.lanes[writer.lane].0.push(&mut writer.staging, first)
     }
 
     /// See [`kvd_journal::merge`].
     pub(crate) fn merge(&mut self, batches: Vec<kvd_journal::Batch>) -> (Vec<Run>, u64) {
-        kvd_journal::merge(self.0.iter_mut().map(|lane| &mut lane.0), batches)
+        let used = std::mem::take(&mut self.used);
+        let lanes = self.lanes.iter_mut().enumerate().filter(|(index, _)| used & 1 << index != 0);
+        kvd_journal::merge(lanes.map(|(_, lane)| &mut lane.0), batches)
     }
 }
 

@@ -4,16 +4,23 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use kvd_engine::{Engine, Position};
 use kvd_types::Error;
 use tokio::sync::Notify;
+use tokio::task::yield_now;
+
+/// The time after which a thread wakes the appender although further writes keep arriving.
+const GATHER_TIME: Duration = Duration::from_micros(100);
 
 /// The responses waiting on one thread.
 #[derive(Default)]
 pub(super) struct Barrier {
     /// Whether a response is currently waiting on the engine.
     has_first: Cell<bool>,
+    /// Whether another response has begun to wait in the current round of [`Barrier::gather`].
+    has_new_waiter: Cell<bool>,
     /// Notified when the response that is waiting on the engine finishes waiting or is cancelled.
     first_ended: Notify,
 }
@@ -24,6 +31,7 @@ impl Barrier {
         // Positions increase, so the first waiter rarely needs a later position than those queued behind it.
         while !engine.is_reached(position) {
             if self.has_first.get() {
+                self.has_new_waiter.set(true);
                 self.first_ended.notified().await;
                 continue;
             }
@@ -31,17 +39,32 @@ impl Barrier {
             self.has_first.set(true);
             let _first = First(self);
             if engine.is_ahead_of_journal() {
-                // Waiting wakes the appender, which should find all commits of this turn.
-                end_of_turn().await;
+                self.gather().await;
             }
             return engine.reached(position).await;
         }
         Ok(())
     }
+
+    /// Lets the thread run the requests that are ready, for as long as they add waiting responses. They then share one wake-up of
+    /// the appender.
+    async fn gather(&self) {
+        let started = Instant::now();
+        loop {
+            self.has_new_waiter.set(false);
+            yield_now().await;
+            // The runtime can resume this task before the connections whose input it has just found.
+            run_ready_tasks().await;
+
+            if !self.has_new_waiter.get() || started.elapsed() >= GATHER_TIME {
+                return;
+            }
+        }
+    }
 }
 
 /// Lets the tasks that are ready run first. Unlike Tokio's `yield_now`, it does not poll the sockets.
-fn end_of_turn() -> impl Future<Output = ()> {
+fn run_ready_tasks() -> impl Future<Output = ()> {
     let mut has_yielded = false;
     poll_fn(move |context| {
         if std::mem::replace(&mut has_yielded, true) {

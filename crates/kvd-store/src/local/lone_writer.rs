@@ -17,7 +17,7 @@ use crate::connections::{Connections, MayBlock};
 const GAP_MAX: Duration = Duration::from_millis(5);
 
 /// The length of a streak from which its connection counts as a lone writer.
-const STREAK_MIN: u32 = 16;
+const STREAK_MIN: u32 = 8;
 
 /// How long another connection counts as a reader after a read.
 const READER_TIME: Duration = Duration::from_secs(10);
