@@ -4,7 +4,7 @@
 use std::thread;
 
 use kvd_client::blocking::Client;
-use kvd_testkit::{DiskCalls, Faults, RespConnection, RespReply, Server, Stall, resp_request};
+use kvd_testkit::{DiskCalls, Faults, RawConnection, RespConnection, RespReply, Server, Stall, resp_request};
 
 use crate::cluster::trio::eventually;
 
@@ -90,6 +90,27 @@ fn stalled_writes_delay_every_acknowledgement_but_no_read() {
     server.restart();
     let mut after = RespConnection::open(server.resp_address());
     assert_eq!([after.run_line("GET new"), after.run_line("LLEN jobs")], ["\"2\"", "(integer) 0"]);
+}
+
+#[test]
+fn a_delete_by_prefix_waits_for_the_deletions_of_other_clients() {
+    let faults = Faults::build();
+    let server = Server::launched(faults.of_stalls(ONE_WORKER));
+    let mut reader = RespConnection::open(server.resp_address());
+    assert_eq!(reader.run_line("MSET stored 1 old/a 1"), "OK");
+
+    let stall = faults.stall(DiskCalls::Writes);
+    let _first = send(&server, &["DEL", "old/a"]);
+    wait_for_blocked_call(&stall);
+    while reader.run_line("EXISTS old/a") != "(integer) 0" {}
+
+    let mut second = RawConnection::open(server.address());
+    second.send(b"DELETE /v1/keys?prefix=old/ HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    assert_reads_work(&server);
+    assert!(second.is_silent(), "a crash would bring the key back");
+
+    drop(stall);
+    assert_eq!(second.read_response().status, 200);
 }
 
 #[test]

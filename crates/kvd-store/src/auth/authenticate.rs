@@ -44,7 +44,7 @@ pub struct Auth {
     pub failures: AuthFailures,
 }
 
-/// What a member knows about its cluster's tokens.
+/// A member's copy of its cluster's tokens.
 struct Replicated {
     entries: ReplicatedEntries,
     /// Whether the cluster has tokens, so that a member without a token file requires them too. A marker file keeps this

@@ -14,10 +14,10 @@ pub(crate) struct Deletion {
     pub deleted: u64,
     /// The revision of the last commit, or the revision that was scanned if nothing was deleted.
     pub revision: Revision,
-    /// The position that must be visible before the response is sent.
+    /// The position that must be reached before the response is sent.
     pub position: Position,
     /// The error that stopped the deletion. It reports how many keys were deleted, so it must not be sent before
-    /// `position` is visible.
+    /// `position` is reached.
     pub failure: Option<StoreError>,
 }
 
@@ -80,6 +80,10 @@ fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done:
         }
 
         if is_last {
+            // The scan has not seen the keys that other clients have deleted, although the journal may lack those commits.
+            if engine.is_ahead_of_journal() {
+                done.position = engine.newest_position();
+            }
             return Ok(());
         }
     }

@@ -8,7 +8,7 @@ use kvd_types::{Command, Error, Item, Modify, OnFailure, Reply, Rule, Set, Trans
 use super::storage::Storage;
 
 /// Commits consecutive sets in one transaction, and each line of a collection in a transaction of its own. Items that have
-/// expired since the export, or whose condition fails, are skipped. Returns the counts, and the position that must be visible
+/// expired since the export, or whose condition fails, are skipped. Returns the counts, and the position that must be reached
 /// before they are reported. Call this on a blocking thread.
 pub(crate) fn import_batch(
     storage: &Storage,

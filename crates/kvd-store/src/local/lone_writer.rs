@@ -26,6 +26,8 @@ const READER_TIME: Duration = Duration::from_secs(10);
 pub(super) struct LoneWriter {
     connections: Arc<Connections>,
     streak: Cell<Streak>,
+    /// Whether the connection of the streak has read. It becomes another reader when its streak ends.
+    has_own_read: Cell<bool>,
     /// Whether another connection than that of the streak has read since the last wait.
     has_other_read: Cell<bool>,
     /// The first wait after the latest such read.
@@ -45,6 +47,7 @@ impl LoneWriter {
         LoneWriter {
             connections: Arc::clone(connections),
             streak: Cell::new(Streak { task: None, length: 0, waited_at: Instant::now() }),
+            has_own_read: Cell::new(false),
             has_other_read: Cell::new(false),
             other_read_at: Cell::new(None),
         }
@@ -53,9 +56,10 @@ impl LoneWriter {
     /// Records that the current connection reads keys.
     #[inline]
     pub(super) fn note_read(&self) {
-        if !self.has_other_read.get() {
-            self.has_other_read.set(try_id() != self.streak.get().task);
+        if self.has_other_read.get() {
+            return;
         }
+        if try_id() == self.streak.get().task { self.has_own_read.set(true) } else { self.has_other_read.set(true) }
     }
 
     /// Records that the current connection has to wait for the journal. Returns a guard if the worker should append by itself.
@@ -65,6 +69,9 @@ impl LoneWriter {
         if task != previous.task {
             // The clock is not read while connections take turns.
             self.streak.set(Streak { task, length: 0, ..previous });
+            if self.has_own_read.take() {
+                self.has_other_read.set(true);
+            }
             return None;
         }
 
@@ -111,17 +118,24 @@ mod tests {
             };
 
             assert!(waits_until_it_appends() >= STREAK_MIN);
-            writer.note_read();
-            assert!(appends_after(GAP_MAX), "the writer's own read delays nobody");
-
             assert!(!appends_after(GAP_MAX + Duration::from_micros(1)));
             assert_eq!(waits_until_it_appends(), STREAK_MIN - 1);
 
             on_other_connection(|writer| assert!(writer.note_wait(Instant::now).is_none())).await;
-            assert!(waits_until_it_appends() >= STREAK_MIN);
+            assert!((STREAK_MIN..2 * STREAK_MIN).contains(&waits_until_it_appends()));
 
             on_other_connection(LoneWriter::note_read).await;
             assert_eq!(GAP_MAX * waits_until_it_appends(), READER_TIME);
+
+            writer.note_read();
+            assert!(appends_after(GAP_MAX), "the writer's own read delays nobody");
+
+            on_other_connection(|writer| {
+                writer.note_wait(Instant::now);
+                writer.note_read();
+            })
+            .await;
+            assert!(GAP_MAX * waits_until_it_appends() >= READER_TIME, "the previous writer has read");
 
             on_other_connection(LoneWriter::note_read).await;
             connections.closed();

@@ -99,14 +99,14 @@ enum Kind {
 pub struct Begun {
     pub name: TransactionKey,
     pub revision: Revision,
-    /// The position that must be visible before the response is sent.
+    /// The position that must be reached before the response is sent.
     pub position: Position,
 }
 
 /// The outcome of a commit.
 pub struct Outcome {
     pub result: Result<Revision, Error>,
-    /// The position that must be visible before the response is sent.
+    /// The position that must be reached before the response is sent.
     pub position: Position,
 }
 

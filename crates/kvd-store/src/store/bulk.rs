@@ -192,6 +192,7 @@ impl Store {
                 (Store::Local(_), _) => {}
             }
 
+            self.local().note_read();
             let receipt = self.receipt(cx.reads);
             let storage = &self.local().storage;
             let view = storage.engine.view()?;

@@ -249,6 +249,7 @@ impl Store {
 
     /// Authorizes a request that reads the engine directly, such as a scan, and returns the engine.
     pub fn engine(&self, principal: &Principal, access: &Access<'_>) -> Result<&Engine, Denied> {
+        self.local().note_read();
         principal.authorize(access).map(|()| self.local().engine())
     }
 
