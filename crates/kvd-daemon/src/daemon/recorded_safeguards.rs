@@ -3,9 +3,14 @@
 use std::path::Path;
 
 use anyhow::Context;
-use kvd_config::Loaded;
+use kvd_config::{ConfigError, Loaded};
+use kvd_files::quoted;
+use kvd_store::has_data;
 
 use super::{Instance, Ready, Safeguards, Sources};
+
+/// The file in which `kvd token create` stores the tokens of a server without a configuration file.
+const TOKEN_FILE: &str = "tokens.toml";
 
 impl Safeguards {
     /// Returns the safeguards of the server that wrote `ready`.
@@ -22,6 +27,12 @@ impl Safeguards {
         let ready = Ready::of_store(&Instance::new(dir))?;
         let mut safeguards = ready.as_ref().map_or_default(Safeguards::of_server);
         safeguards.infer_history(dir);
+
+        // A server of 0.6 or earlier leaves no record when it stops, so a token file beside its data may have been in use.
+        let token_file = dir.join(TOKEN_FILE);
+        if ready.is_none() && has_data(dir) && token_file.exists() {
+            safeguards.require_tokens(&token_file);
+        }
         Ok(safeguards)
     }
 
@@ -37,5 +48,14 @@ pub(crate) fn check_safeguards(loaded: &Loaded) -> anyhow::Result<()> {
     if loaded.config.durability.is_none() {
         return Ok(());
     }
-    Ok(Safeguards::of_store(&loaded.config.data_dir)?.check_start(loaded)?)
+
+    let dir = &loaded.config.data_dir;
+    let Err(refusal) = Safeguards::of_store(dir)?.check_start(loaded) else { return Ok(()) };
+    if Ready::of_store(&Instance::new(dir))?.is_none_or(|ready| ready.launch.is_none()) {
+        return Err(refusal.into());
+    }
+
+    let advice =
+        format!("To start the server with all of its previous flags, run `kvd restart --data-dir {}`", quoted(dir));
+    Err(ConfigError::new(format!("{refusal}\n{advice}")).into())
 }

@@ -89,16 +89,18 @@ pub(crate) fn restart(own: &OwnSettings<'_>, which: &ServerSelector, ending: &St
 /// Starts a server that was killed or stopped, with the launch parameters that it has left in its directory.
 fn start_again(instance: &Instance, own: &OwnSettings<'_>, which: &ServerSelector) -> anyhow::Result<ExitCode> {
     let not_running = instance.not_running_message();
-    let ready = if own.loaded.config.durability.is_some() { Ready::latest(instance)? } else { Ready::read(instance)? };
+    let is_persistent = own.loaded.config.durability.is_some();
+    let ready = if is_persistent { Ready::latest(instance)? } else { Ready::read(instance)? };
     let Some(ready) = ready.filter(|ready| instance.has_same_dir(ready)) else {
         // A user who forgot `--data-dir ./data` must not be advised to start an empty server.
         if !which.is_dir_named && has_data(Path::new("data")) && !has_data(instance.dir()) {
             bail!("{not_running}\nnothing was done");
         }
+        let storage =
+            if is_persistent { format!("--data-dir {}", quoted(instance.dir())) } else { "--in-memory".to_owned() };
         bail!(
-            "{not_running}\nnothing was done, because no previous settings are recorded for this directory. Add any flags that \
-             the server needs, and start it with `kvd start --data-dir {}`",
-            quoted(instance.dir())
+            "{not_running}\nnothing was done, because no previous settings are recorded for this server. Add any flags that it \
+             needs, such as those for tokens, and start it with `kvd start {storage}`"
         );
     };
 

@@ -76,12 +76,11 @@ impl Safeguards {
         let mut amounts = vec![
             (VERSIONS, config.history.versions as u64),
             ("storage.keep_for", durability.keep_for.unwrap_or_default().as_secs()),
+            // This also counts without `backup.to`, because a later start with that setting would prune the backups.
+            ("backup.keep", config.backup.keep as u64),
         ];
         if config.history.versions > 0 {
             amounts.push(("history.deleted_keys", config.history.deleted_keys as u64));
-        }
-        if config.backup.to.is_some() {
-            amounts.push(("backup.keep", config.backup.keep as u64));
         }
 
         for (name, amount) in amounts {
@@ -188,10 +187,17 @@ impl Safeguards {
                         flag(name, &new.text)
                     ));
                 }
-                None if name == VERSIONS && new.source == Source::Default && keeps_history(dir) => problems.push(format!(
-                    "{shown} has older versions of keys, but {VERSIONS} is not set, which would delete them. To keep N versions \
-                     of each key, add `--history N`. To delete them, add `--history 0`"
-                )),
+                // Without a record, a file does not count as a request, because `kvd config init` writes the default.
+                None if name == VERSIONS
+                    && new.amount == 0
+                    && new.source != Source::FlagOrVariable
+                    && keeps_history(dir) =>
+                {
+                    problems.push(format!(
+                        "{shown} has older versions of keys, but {VERSIONS} is 0, which would delete them. To keep N versions \
+                         of each key, add `--history N`. To delete them, add `--history 0`"
+                    ));
+                }
                 _ => {}
             }
         }

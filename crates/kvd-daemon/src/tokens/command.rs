@@ -114,7 +114,11 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         }
         TokenStorage::File { path, .. } => reload_server(loaded, which, command, path),
         TokenStorage::Cluster { member, path: None } => {
-            note(&format!("all members of the cluster of {} require a token", member.data_dir().display()));
+            note(&format!(
+                "the members of the cluster of {} require a token, except any whose security.tokens is \"none\". `kvcli status` \
+                 reports such a member",
+                member.data_dir().display()
+            ));
             Ok(ExitCode::SUCCESS)
         }
         TokenStorage::Cluster { path: Some(path), .. } => {

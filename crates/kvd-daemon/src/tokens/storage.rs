@@ -11,7 +11,7 @@ use kvd_rest::authorization::UNCONFIRMED;
 use kvd_store::tokens::copy::stale_file_advice;
 use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text};
 use kvd_store::tokens::{ADMIN, Token};
-use kvd_store::{has_data, secret_file};
+use kvd_store::{TOKENS_REQUIRED_FILE, has_data, secret_file};
 
 use super::file_access::save_tokens;
 use crate::cluster::demo_dirs;
@@ -220,7 +220,7 @@ fn unconfigured(
 
 /// Returns whether the server is a cluster member, based on the presence of the cluster secret.
 fn is_member(config: &Config) -> bool {
-    secret_file(config).exists()
+    secret_file(config).exists() || config.data_dir.join(TOKENS_REQUIRED_FILE).exists()
 }
 
 /// Locks the directory of a token file until the result is dropped.

@@ -188,9 +188,24 @@ fn older_versions_are_detected_without_a_record_of_the_settings() {
         let sandbox = with_versions("--history 5");
         sandbox.sh(&format!("{convert}; rm data/kvd.last")).exits_with(0);
 
-        assert_eq!(refused(&sandbox, START), ["--history N", "--history 0"]);
+        for command in [START.to_owned(), format!("{START} --config defaults.toml")] {
+            assert_eq!(refused(&sandbox, &command), ["--history N", "--history 0"]);
+        }
         sandbox.sh(&format!("{START} --history 0; kvd stop --data-dir data; {START}")).exits_with(0);
     }
+}
+
+#[test]
+fn tokens_beside_the_data_are_detected_without_a_record_of_the_settings() {
+    let sandbox = Sandbox::new();
+    sandbox.sh("kvd token create ops --admin --config /dev/null --data-dir data").exits_with(0);
+    sandbox.sh(&format!("{START} --set security.tokens=data/tokens.toml; kvd stop --data-dir data")).exits_with(0);
+    assert!(sandbox.sh(START).exits_with(2).stderr.contains("run `kvd restart --data-dir "));
+
+    fs::remove_file(sandbox.data().join("kvd.last")).unwrap();
+    let advice = refused(&sandbox, START);
+    sandbox.sh(&format!("{START} {}", advice[0])).exits_with(0);
+    assert!(requires_tokens(&sandbox));
 }
 
 #[test]
@@ -200,6 +215,7 @@ fn every_setting_that_retains_data_is_lowered_only_on_purpose() {
         ("--history 5", "history.deleted_keys=200000", "history.deleted_keys=100000"),
         ("", "storage.keep_for=1h", "storage.keep_for=none"),
         ("--set backup.to=backups", "backup.keep=30", "backup.keep=7"),
+        ("", "backup.keep=30", "backup.keep=7"),
     ] {
         let sandbox = with_versions(&format!("{others} --set {setting}"));
         let start = format!("{START} {others}");
