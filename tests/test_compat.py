@@ -1,5 +1,6 @@
 """Runs the programs and opens the data of earlier releases. compat/README.md describes the checks."""
 
+import secrets
 import shutil
 import sys
 import tarfile
@@ -60,3 +61,16 @@ def test_a_released_redis_mirror_resumes(lab: Lab, release: str) -> None:
     mirror.wait_for_success()
     output(lab.kvcli, "mirror", "verify", *stores)
     assert target.call("APPEND", "string", "b") == 2
+
+
+def test_recorded_settings_apply(lab: Lab) -> None:
+    unprotected = Server(lab, "store")
+    shutil.copytree(COMPAT / "data/0.7.0/settings", unprotected.data_dir)
+
+    refused = unprotected.kvd("serve")
+    assert refused.returncode == 2
+    assert "--set security.tokens=/var/lib/kvd/tokens.toml" in refused.stderr
+    assert "--set history.versions=3" in refused.stderr
+
+    server = Server(lab, "store", {"history.versions": 3}, token=secrets.token_hex()).start_and_wait()
+    assert server.call("CONFIG", "GET", "maxmemory") == [b"maxmemory", b"%d" % (100 << 20)]
