@@ -260,8 +260,10 @@ impl World {
                 let old = state.stored.get(number).cloned();
                 let rollback = Rollback { key: key(*number), to, condition: Condition::Always };
                 self.execute(&Command::Rollback(rollback), 0, |model| {
-                    let value = old.expect("the target revision has a value").value;
-                    model.stored.insert(*number, Stored { value, expires_at_ms: None });
+                    let old = old.expect("the target revision has a value");
+                    let old_expiry = old.expires_at_ms.filter(|at| *at > model.now_ms);
+                    let expires_at_ms = model.alive(*number).map_or(old_expiry, |current| current.expires_at_ms);
+                    model.stored.insert(*number, Stored { expires_at_ms, ..old });
                 });
             }
             Step::Tick { ms } => {
