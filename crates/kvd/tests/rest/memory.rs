@@ -169,6 +169,7 @@ fn in_flight_bodies_evict_at_most_half_of_a_cache() {
     drop(unannounced.try_send(&[b'v'; 2_200_000]));
     assert_eq!(unannounced.read_response().status, 507);
     drop(unannounced);
+    while client.stats().unwrap().memory.buffers > 100_000 {}
 
     // A slow body that fits keeps its reservation. The connection's read buffer counts too.
     let mut slow = begin_put(&server, 2_000_000);
