@@ -53,6 +53,16 @@ def unpipelined_table(part: driver.Part) -> str:
     return driver.table(["Load", "kvd", "kvd / better peer", "Floor / better peer"], lines)
 
 
+def journal_table(part: driver.Part) -> str:
+    lines = []
+    for case in unpipelined.CASES:
+        if case.part == unpipelined.JOURNAL:
+            result = driver.median_cell(unpipelined.values(part, case)["kvd"], "us")
+            ratios = [unpipelined.peer_ratio(part, case, side).with_range(names_ties=False) for side in ("kvd", "baseline")]
+            lines.append([case.title, result, *ratios, case.target or ""])
+    return driver.table(["Load", "kvd", "kvd / better peer", "Baseline / better peer", "Target"], lines)
+
+
 def examples_table(part: driver.Part) -> str:
     rows = report.from_json(part)
     lines = []
@@ -81,6 +91,7 @@ def publish_commands(commands: driver.Part, mixes: driver.Part) -> None:
 
 def publish_unpipelined(part: driver.Part) -> None:
     replace_table("benchmarks.md", "Unpipelined requests", unpipelined_table(part), part)
+    replace_table("bench/server.md", "Waiting for the journal", journal_table(part), part)
     (driver.RESULTS_DIR / "unpipelined.md").write_text(f"{UNPIPELINED_HEAD}\n{unpipelined.table(part)}")
 
 

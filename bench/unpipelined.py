@@ -17,9 +17,10 @@ import driver
 from driver import CORES, Program
 from workloads import fasthttp, minimal_server, mix_runner, report
 from workloads.mixes import MIXES
-from workloads.phases import BUSY, WARM_UP, Client, Phase, Side, kvd_bench_client, measure_round
+from workloads.phases import BUSY, WARM_UP, Client, ClientBesideLoad, Phase, Side, kvd_bench_client, measure_round
 from workloads.store import check_commits
 
+from harness.checks import Failure
 from harness.commands import TARGET_DIR
 from harness.process import temporary_lab
 
@@ -31,6 +32,9 @@ PEERS = ("Valkey", "Redis")
 FASTHTTP = ("fasthttp",)
 BASELINE = ("baseline",)
 FLOOR = ("floor",)
+
+# The part whose targets limit the cost of waiting for the journal before a reply.
+JOURNAL = "journal"
 
 LONE = Phase(2_000, slices=4)
 PACED = Phase(2_500, rate=5_000, slices=3)
@@ -60,15 +64,17 @@ class Case:
     connections: int = 50
     depth: int = 1
     is_secure: bool = False
+    # The number of further connections, which keep sending SETs.
+    writers: int = 0
 
     @property
     def has_floor(self) -> bool:
-        return self.references != BASELINE and self.part not in MIXES
+        return self.references != BASELINE and self.part not in (*MIXES, JOURNAL)
 
 
 CASES = [
     Case("get", "GET", PEERS, 0.8),
-    Case("set", "SET", PEERS, 0.9, writes=True),
+    Case("set", "SET", PEERS, 0.95, writes=True),
     Case("sessions", "`sessions`", PEERS, 0.95),
     Case("leaderboard", "`leaderboard`", PEERS, 1.05),
     Case("limiter", "`limiter`", PEERS, 1.05),
@@ -76,14 +82,17 @@ CASES = [
     Case("rest-get", "REST GET", FASTHTTP, 0.65, protocol="http"),
     Case("rest-put", "REST PUT", FASTHTTP, 0.85, protocol="http", writes=True),
     Case("tls", "GET with TLS and a token", BASELINE, 1.03, is_secure=True),
-    Case("tls", "SET with TLS and a token", BASELINE, 1.03, is_secure=True, writes=True),
+    Case("tls", "SET with TLS and a token", BASELINE, None, is_secure=True, writes=True),
     Case("lone", "p50 of a lone client's GET", BASELINE, 1.03, "p50_us", LONE, connections=1),
-    Case("lone", "p50 of a lone client's SET", BASELINE, 1.03, "p50_us", LONE, connections=1, writes=True),
     Case("lone", "p50 of a lone client's REST GET", BASELINE, 1.03, "p50_us", LONE, connections=1, protocol="http"),
     Case("p99", "p99 of 5,000 GETs a second", BASELINE, 1.1, "p99_us", PACED),
-    Case("p99", "p99 of 5,000 SETs a second", BASELINE, 1.1, "p99_us", PACED, writes=True),
     Case("pipelined", "GET, 16 pipelined", BASELINE, 1.03, phase=PIPELINED, depth=16),
-    Case("pipelined", "SET, 16 pipelined", BASELINE, 1.03, phase=PIPELINED, depth=16, writes=True),
+    Case(JOURNAL, "p50 of a lone client's SET", PEERS, 1.1, "p50_us", LONE, connections=1, writes=True),
+    Case(JOURNAL, "A lone client's SET", PEERS, 1.15, phase=LONE, connections=1, writes=True),
+    Case(JOURNAL, "SET, 4 connections", PEERS, None, connections=4, writes=True),
+    Case(JOURNAL, "SET, 16 pipelined", PEERS, 0.7, phase=PIPELINED, depth=16, writes=True),
+    Case(JOURNAL, "p99 of 5,000 SETs a second", PEERS, None, "p99_us", PACED, writes=True),
+    Case(JOURNAL, "p99 of a lone client's GET beside 16 writers", PEERS, 1.25, "p99_us", LONE, connections=1, writers=16),
 ]
 # The parts that `--only central` selects.
 CENTRAL = ["get", "set", "sessions", "leaderboard", "limiter", "rest-get", "rest-put"]
@@ -109,9 +118,17 @@ def key_value_side(case: Case, build: Program, options: argparse.Namespace) -> I
         if case.is_secure:
             port = subject.tls_port
             flags += [f"--ca={subject.certificates / 'ca.pem'}", f"--token={subject.token}"]
-        client = kvd_bench_client(options.kvd_bench, subject, port, *flags, f"--set-percent={100 * case.writes}")
+        flags.append(f"--set-percent={100 * case.writes}")
+        if case.writers:
+            load = [options.kvd_bench, "load", f"127.0.0.1:{port}"]
+            writers = [*load, "--interactive", f"--protocol={case.protocol}", f"--keys={keys}", f"--connections={case.writers}"]
+            client: Client = ClientBesideLoad(subject, [*load, "--phases", *flags], [*writers, "--set-percent=100"])
+        else:
+            client = kvd_bench_client(options.kvd_bench, subject, port, *flags)
         yield client
 
+        if case.writers and not subject.peer and subject.revision() - revision_before < client.operations:
+            raise Failure(f"expected the writers to commit at least {client.operations} SETs beside as many GETs")
         if case.writes and not subject.peer:
             check_commits(subject.revision() - revision_before, client.operations)
 

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import select
+import signal
 import statistics
 import subprocess
 import time
@@ -98,6 +99,26 @@ class Client:
             p999_us=results["p99_9_us"],
             cpu_percent=100 * load_seconds / results["seconds"],
         )
+
+
+class ClientBesideLoad(Client):
+    """A client whose slices run beside another load, which has the interface of `kvd-bench load --interactive`."""
+
+    def __init__(self, server: Process, command: Sequence[object], load: Sequence[object]) -> None:
+        super().__init__(server, command)
+        self._load = subprocess.Popen(list(map(str, load)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        server.lab.cleanup.enter_context(self._load)
+        server.lab.cleanup.callback(self._load.kill)
+
+        assert self._load.stdout is not None
+        driver.expect_equal(f"the first line of the load on {server.name}", self._load.stdout.readline(), "ready\n")
+        self._load.send_signal(signal.SIGSTOP)
+
+    def run(self, phase: Phase) -> dict[str, float]:
+        self._load.send_signal(signal.SIGCONT)
+        results = super().run(phase)
+        self._load.send_signal(signal.SIGSTOP)
+        return results
 
 
 # Starts a server and its client. On exit, it checks that the server has done the work, and stops both.

@@ -18,7 +18,7 @@ from harness.resp import Argument, Connection, encode
 
 from .store import CONNECTIONS, Store
 
-# kvd collects commits for 5 ms before it writes them, and frees deferred memory every 100 ms.
+# kvd's flusher pauses for 5 ms between flushes, and kvd frees deferred memory every 100 ms.
 FLUSH_SECONDS = 0.006
 MAINTENANCE_SECONDS = 0.11
 SETUP_DEPTH = 250

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+use rustix::io::retry_on_intr;
 use rustix::thread::set_current_timer_slack;
 
 pub(crate) use replay::Replay;
@@ -387,6 +388,7 @@ fn wait(ready: &OwnedFd, events: &mut Vec<epoll::Event>, timeout: Duration) -> a
         poll(&mut [PollFd::new(ready, PollFlags::IN)], Some(&timeout))?;
         timeout = Timespec { tv_sec: 0, tv_nsec: 0 };
     }
-    epoll::wait(ready, rustix::buffer::spare_capacity(events), Some(&timeout))?;
+    // A benchmark may suspend this process, which interrupts the call.
+    retry_on_intr(|| epoll::wait(ready, rustix::buffer::spare_capacity(events), Some(&timeout)))?;
     Ok(())
 }
