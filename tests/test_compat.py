@@ -67,10 +67,11 @@ def test_recorded_settings_apply(lab: Lab) -> None:
     unprotected = Server(lab, "store")
     shutil.copytree(COMPAT / "data/0.7.0/settings", unprotected.data_dir)
 
-    refused = unprotected.kvd("serve")
-    assert refused.returncode == 2
-    assert "--set security.tokens=/var/lib/kvd/tokens.toml" in refused.stderr
-    assert "--set history.versions=3" in refused.stderr
+    unprotected.start()
+    assert unprotected.wait() == 2
+    refusal = unprotected.log.read_text()
+    assert "--set security.tokens=/var/lib/kvd/tokens.toml" in refusal
+    assert "--set history.versions=3" in refusal
 
     server = Server(lab, "store", {"history.versions": 3}, token=secrets.token_hex()).start_and_wait()
     assert server.call("CONFIG", "GET", "maxmemory") == [b"maxmemory", b"%d" % (100 << 20)]
