@@ -106,7 +106,7 @@ impl Writer {
             Kind::Put => unreachable!("a PUT uses REST"),
         };
 
-        let requests: Vec<u8> = commands.iter().flat_map(|command| resp_request(command)).collect();
+        let requests = Vec::from_iter(commands.iter().map(|command| resp_request(command))).concat();
         connection.try_send(&requests).ok()?;
         for index in 0..commands.len() {
             let reply = connection.try_read()?;
