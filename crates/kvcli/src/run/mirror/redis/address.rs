@@ -84,10 +84,13 @@ impl Address {
         Address::parse_as(Role::Source, url, options)
     }
 
-    /// Fails if there are files for TLS, but none of the URLs uses them.
+    /// Fails if an option applies to none of the URLs. The first URL is the source.
     pub(in crate::run::mirror) fn require_use_of(options: &RedisOptions, urls: &[&str]) -> Result<(), Failure> {
         if (options.source_cacert.is_some() || options.source_cert.is_some()) && !urls.iter().copied().any(uses_tls) {
             return Err(Failure::usage("--source-cacert and --source-cert apply only to a rediss:// URL"));
+        }
+        if options.skip_refused_databases && !urls.first().is_some_and(|source| Address::is_redis(source)) {
+            return Err(Failure::usage("--skip-refused-databases applies only to a Redis source"));
         }
         Ok(())
     }
@@ -236,6 +239,15 @@ mod tests {
             url,
             &RedisOptions { source_cacert: None, source_cert: None, source_key: None, skip_refused_databases: false },
         )
+    }
+
+    #[test]
+    fn only_a_redis_source_can_skip_refused_databases() {
+        let options =
+            RedisOptions { source_cacert: None, source_cert: None, source_key: None, skip_refused_databases: true };
+
+        assert!(Address::require_use_of(&options, &["redis://old", "http://new"]).is_ok());
+        assert!(Address::require_use_of(&options, &["http://old", "redis://new"]).is_err());
     }
 
     #[test]
