@@ -55,6 +55,9 @@ pub use units::months_warning;
 /// A sample configuration file that documents every setting and its default.
 pub const EXAMPLE: &str = include_str!("../../../kvd.example.toml");
 
+/// The name of the token file when `security.tokens` is not set.
+pub const TOKEN_FILE: &str = "tokens.toml";
+
 /// The validated, effective configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -323,7 +326,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     }
 
     if settings.security.admin_token_file.is_some() {
-        settings.security.tokens.get_or_insert_with(|| data_dir.path.join("tokens.toml"));
+        settings.security.tokens.get_or_insert_with(|| data_dir.path.join(TOKEN_FILE));
     }
     settings.cluster.nodes = nodes::expand(&settings.cluster.nodes).expect("the nodes were checked");
 

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use kvd_config::TOKEN_FILE;
 use kvd_files::{SignalCleanup, quoted};
 use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, Piece,
@@ -203,7 +204,7 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
         needs_first_token = has_cluster_tokens && !safeguards.has_authentication();
     }
     if needs_first_token {
-        safeguards.require_tokens(&std::path::absolute(to)?.join("tokens.toml"));
+        safeguards.require_tokens(&std::path::absolute(to)?.join(TOKEN_FILE));
     }
     safeguards.pass_to(to)?;
 

@@ -3,14 +3,11 @@
 use std::path::Path;
 
 use anyhow::Context;
-use kvd_config::{ConfigError, Loaded};
+use kvd_config::{ConfigError, Loaded, TOKEN_FILE};
 use kvd_files::quoted;
 use kvd_store::has_data;
 
 use super::{Instance, Ready, Safeguards, Sources};
-
-/// The file in which `kvd token create` stores the tokens of a server without a configuration file.
-const TOKEN_FILE: &str = "tokens.toml";
 
 impl Safeguards {
     /// Returns the safeguards of the server that wrote `ready`.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use http::Method;
-use kvd_config::{Config, Loaded};
+use kvd_config::{Config, Loaded, TOKEN_FILE};
 use kvd_files::make_shared_dir;
 use kvd_rest::authorization::UNCONFIRMED;
 use kvd_store::tokens::copy::stale_file_advice;
@@ -18,9 +18,6 @@ use crate::cluster::demo_dirs;
 use crate::daemon::{Instance, RunningServer, ServerSelector};
 use crate::print_warnings;
 use crate::settings_advice::new_config_file;
-
-/// The name of the token file when `security.tokens` is not set.
-const FILE: &str = "tokens.toml";
 
 const ROUTE: &str = "/v1/admin/tokens";
 
@@ -105,7 +102,7 @@ impl TokenStorage {
             (Some(path), _) if is_stopped_member => (path, Usage::StoppedMember),
             (Some(path), _) => (path, Usage::Configured),
             (None, _) if is_stopped_member && has_data(&config.data_dir) => {
-                (config.data_dir.join(FILE), Usage::StoppedMember)
+                (config.data_dir.join(TOKEN_FILE), Usage::StoppedMember)
             }
             (None, running) => unconfigured(loaded, which, running.as_ref(), access)?,
         };
@@ -207,7 +204,7 @@ fn unconfigured(
 
     let data_dir = running.map(RunningServer::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
     if let (None, Some(dir)) = (config_file, data_dir) {
-        let path = dir.join(FILE);
+        let path = dir.join(TOKEN_FILE);
         if access == Access::Change {
             Instance::create(dir, "choose another directory with --data-dir")?;
         }
@@ -215,7 +212,7 @@ fn unconfigured(
     }
 
     let config_file = std::path::absolute(config_file.unwrap_or(new_config_file()))?;
-    Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
+    Ok((config_file.with_file_name(TOKEN_FILE), Usage::Unconfigured { config_file: Some(config_file) }))
 }
 
 /// Returns whether the server is a cluster member, based on the presence of the cluster secret.
