@@ -34,14 +34,14 @@ impl EscapeStyle {
             (_, b'n') => Some(b'\n'),
             (_, b't') => Some(b'\t'),
             (EscapeStyle::Argument, b',' | b'=') => Some(letter),
-            (EscapeStyle::Tsv, b'r') => Some(b'\r'),
+            (_, b'r') => Some(b'\r'),
             _ => None,
         }
     }
 
     fn supported_escapes(self) -> &'static str {
         match self {
-            EscapeStyle::Argument => r"\, \= \\ \n \t \xHH",
+            EscapeStyle::Argument => r"\, \= \\ \n \r \t \xHH",
             EscapeStyle::Tsv => r"\t \n \r \\ \xHH",
         }
     }
@@ -104,7 +104,7 @@ pub(crate) fn escape_as(bytes: &[u8], form: EscapeStyle) -> String {
             match letter {
                 '\\' => text.push_str(r"\\"),
                 '\n' => text.push_str(r"\n"),
-                '\r' if form == EscapeStyle::Tsv => text.push_str(r"\r"),
+                '\r' => text.push_str(r"\r"),
                 ',' | '=' if form == EscapeStyle::Argument => text.extend(['\\', letter]),
                 '\t' => text.push_str(r"\t"),
                 _ if letter.is_control() => push_hex(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
@@ -158,7 +158,6 @@ mod tests {
         assert_eq!(both(r"\\\n\t\x00\xfF"), [Ok(b"\\\n\t\x00\xff".to_vec()), Ok(b"\\\n\t\x00\xff".to_vec())]);
         assert!(matches!(both(r"\,"), [Ok(_), Err(BadEscape::Unknown { .. })]));
         assert!(matches!(both(r"\="), [Ok(_), Err(BadEscape::Unknown { .. })]));
-        assert!(matches!(both(r"\r"), [Err(BadEscape::Unknown { .. }), Ok(_)]));
     }
 
     #[test]
@@ -168,8 +167,8 @@ mod tests {
             (r"\x1", r"\x needs two hexadecimal digits"),
             (r"\x1g", r"\x needs two hexadecimal digits"),
             (r"\x+1", r"\x needs two hexadecimal digits"),
-            (r"\q", r"unknown escape \q; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
-            (r"\ü", r"unknown escape \ü; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
+            (r"\q", r"unknown escape \q; expected one of \, \= \\ \n \r \t \xHH; write \\ for a literal backslash"),
+            (r"\ü", r"unknown escape \ü; expected one of \, \= \\ \n \r \t \xHH; write \\ for a literal backslash"),
         ] {
             assert_eq!(unescape(text.as_bytes(), EscapeStyle::Argument).unwrap_err().to_string(), message);
         }

@@ -35,9 +35,9 @@ fn main() -> ExitCode {
 
     let mut cli = flags::Cli::parse_args();
     let mut output = render::Output::new(&cli.global);
-    let decoded = options::decode_keys(&mut cli, None, &mut output);
-    let connect = || Connection::find(&cli.global);
-    let checked = decoded.and_then(|()| options::check(&cli, Inherited::Environment, &mut output, &connect));
+    let global = cli.global.clone();
+    let checked = options::check(&mut cli, &global, Inherited::Environment, &mut output);
+    let connect = || Connection::find(&global);
     match checked.and_then(|()| run(&cli, &mut output, &mut Files::default(), &connect)) {
         Ok(exit) => exit.into(),
         Err(failure) => {

@@ -20,15 +20,13 @@ pub(crate) enum SyntaxError {
     BadEscape { piece: String, reason: BadEscape },
     #[error("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")]
     Ambiguous { argument: String, hint: String },
-    #[error("`{piece}` looks like a Windows path, but a backslash starts an escape")]
-    WindowsPath { piece: String, hint: String },
 }
 
 impl SyntaxError {
     /// Returns a hint on how to fix the argument.
     pub(crate) fn hint(&self) -> &str {
         match self {
-            SyntaxError::Ambiguous { hint, .. } | SyntaxError::WindowsPath { hint, .. } => hint,
+            SyntaxError::Ambiguous { hint, .. } => hint,
             SyntaxError::EmptyPiece { .. } => {
                 "quote the pair and write \\, for a literal comma, or use -f KEY=VALUE; for the empty key, use -k ''"
             }
@@ -76,16 +74,20 @@ pub(crate) fn typed_pairs(argument: &[u8]) -> Result<Vec<TypedPair<'_>>, SyntaxE
     Ok(pieces.filter_map(|piece| unescaped(piece, b'=').map(|at| (&piece[..at], &piece[at + 1..]))).collect())
 }
 
-/// Returns whether the user typed a JSON document, and decoding its escapes has made it invalid.
-pub(crate) fn escapes_break_json(typed: &[u8], decoded: &[u8]) -> bool {
-    let is_json = |text: &[u8]| serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
-    if typed == decoded || is_json(decoded) {
-        return false;
-    }
+/// The backslashes that an argument may have without `--escapes`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Backslashes {
+    None,
+    /// Those of `\,` and `\=`.
+    BeforeSeparators,
+}
 
-    // The escapes of separators are meant for kvcli, because JSON does not have them.
-    let intended = String::from_utf8_lossy(typed).replace(r"\,", ",").replace(r"\=", "=");
-    is_json(typed) || is_json(intended.as_bytes())
+/// Returns the first backslash that is not allowed, with the character after it.
+pub(crate) fn unexpected_backslash(argument: &[u8], allowed: Backslashes) -> Option<String> {
+    let text = String::from_utf8_lossy(argument);
+    let is_allowed = |rest: &&str| allowed == Backslashes::BeforeSeparators && rest[1..].starts_with([',', '=']);
+    let rest = text.match_indices('\\').map(|(at, _)| &text[at..]).find(|rest| !is_allowed(rest))?;
+    Some(rest.chars().take(2).filter(|letter| !letter.is_control()).collect())
 }
 
 /// Rejects commas that probably belong to a value, as in a URL query, a sentence or JSON. Splitting there would create
@@ -188,13 +190,6 @@ fn pair(piece: &[u8]) -> Result<Pair, SyntaxError> {
     match unescaped(piece, b'=') {
         None => Err(SyntaxError::NoEquals { piece: quoted(piece) }),
         Some(0) => Err(SyntaxError::EmptyKey { piece: quoted(piece) }),
-        Some(at) if is_windows_path(&piece[..at]) || is_windows_path(&piece[at + 1..]) => {
-            let hint = match quote_for_hint(piece) {
-                Some(pair) => format!("use -f {pair} to keep backslashes"),
-                None => "use -f KEY=VALUE to keep backslashes".to_owned(),
-            };
-            Err(SyntaxError::WindowsPath { piece: quoted(piece), hint })
-        }
         Some(at) => Ok((plain(&piece[..at], piece)?, plain(&piece[at + 1..], piece)?)),
     }
 }
@@ -346,14 +341,6 @@ mod tests {
             let found: Vec<_> = found.iter().map(|(key, value)| (text(key), text(value))).collect();
             let found: Vec<_> = found.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
             assert_eq!(found, expected, "{argument}");
-        }
-    }
-
-    #[test]
-    fn unescaped_windows_paths_are_rejected() {
-        for argument in [r"path=C:\temp\new", r"path=c:\", r"path=\\host\share", r"c:\temp\new=1"] {
-            let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(error.hint(), format!("use -f '{argument}' to keep backslashes"));
         }
     }
 

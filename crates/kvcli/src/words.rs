@@ -78,36 +78,36 @@ impl ArgKind {
             ArgKind::Keys => arg
                 .value_name("KEY[,KEY...]")
                 .num_args(0..)
-                .help(r"The keys, separated by commas; escapes: \, \\ \n \t \xHH"),
-            ArgKind::OneKey => arg.value_name("KEY").action(ArgAction::Set).help(r"The key; escapes: \, \\ \n \t \xHH"),
+                .help(r"The keys, separated by commas; write \, for a comma in a key"),
+            ArgKind::OneKey => arg.value_name("KEY").action(ArgAction::Set).help("The key"),
             ArgKind::Pairs => {
                 arg.value_name("KEY=VALUE[,KEY=VALUE...]").num_args(0..).allow_negative_numbers(true).help(concat!(
-                    r"Key-value pairs, separated by commas; escapes: \, \= \\ \n \t \xHH. ",
+                    r"Key-value pairs, separated by commas; write \, and \= for those characters. ",
                     "KEY - reads the value from standard input",
                 ))
             }
-            ArgKind::KeyBy => arg.value_names(["KEY", "BY"]).num_args(0..=2).allow_negative_numbers(true).help(
-                "The key and the amount to add, which defaults to 1 and may be negative; the key accepts backslash \
-                 escapes",
-            ),
+            ArgKind::KeyBy => arg
+                .value_names(["KEY", "BY"])
+                .num_args(0..=2)
+                .allow_negative_numbers(true)
+                .help("The key and the amount to add, which defaults to 1 and may be negative"),
             ArgKind::KeyValue => arg
                 .value_names(["KEY", "VALUE"])
                 .num_args(0..=2)
                 .allow_negative_numbers(true)
-                .help(r"The key and the text to append, or - to read standard input; escapes: \, \= \\ \n \t \xHH"),
-            ArgKind::KeyDuration => arg.value_names(["KEY", "DURATION"]).num_args(0..=2).help(
-                "The key and its time to live, such as 500ms, 30s, 5m, 12h or 7d; the key accepts backslash \
-                     escapes",
-            ),
-            ArgKind::TwoKeys => arg
-                .value_names(["KEY", "NEW_KEY"])
+                .help("The key and the text to append, or - to read standard input"),
+            ArgKind::KeyDuration => arg
+                .value_names(["KEY", "DURATION"])
                 .num_args(0..=2)
-                .help(r"The source key and the destination key; both take the escapes \, \\ \n \t \xHH"),
+                .help("The key and its time to live, such as 500ms, 30s, 5m, 12h or 7d"),
+            ArgKind::TwoKeys => {
+                arg.value_names(["KEY", "NEW_KEY"]).num_args(0..=2).help("The source key and the destination key")
+            }
             ArgKind::KeyMembers => arg
                 .value_name("KEY VALUE")
                 .num_args(0..)
                 .allow_negative_numbers(true)
-                .help(r"The key and the values, of which - reads standard input; escapes: \, \= \\ \n \t \xHH"),
+                .help("The key and the values, of which - reads standard input"),
             ArgKind::Key => option("KEY").short('k').help("A literal key, without escapes; '' is the empty key"),
             ArgKind::KeyB64 => option("BASE64").help("A key in base64"),
             ArgKind::Value => option("VALUE").help("A literal value for the preceding key, without escapes"),

@@ -16,7 +16,7 @@ fn run(server: &Server, line: &str) -> String {
 fn members_are_added_printed_and_removed() {
     let server = Server::start();
     for (line, expected) in [
-        (r"add -t hash user name Ada note a\x1bb", "2\n"),
+        (r"add -t hash user name Ada note a\x1bb --escapes", "2\n"),
         ("members user", "name\tAda\nnote\ta\\x1bb\n"),
         ("members user --name name -o raw", "Ada\n"),
         ("members user -n 1 -o ndjson", "{\"field\":\"name\",\"value\":\"Ada\"}\n"),
@@ -32,7 +32,7 @@ fn members_are_added_printed_and_removed() {
         ("rename jobs copy", ""),
         ("members copy", "name\tAda\n"),
         ("set text=1", ""),
-        ("get --prefix=", "text\t1\n"),
+        ("get --all", "text\t1\n"),
         ("export --format env", "text=1\n"),
     ] {
         assert_eq!(run(&server, line), expected, "{line}");
@@ -58,7 +58,7 @@ fn members_are_added_printed_and_removed() {
 }
 
 #[test]
-fn escapes_that_change_a_value_are_reported() {
+fn one_popped_element_is_exact_and_lines_are_escaped() {
     let server = Server::start();
     let json = r#"{"text":"two\nlines"}"#;
     let escaped = r#"{"text":"two\\nlines"}"#;
@@ -66,11 +66,11 @@ fn escapes_that_change_a_value_are_reported() {
 
     for (words, expected, advice) in [
         (&["add", "-t", "list", "jobs", "plain"][..], "1\n", None),
-        (&["pop", "jobs"], "plain\n", None),
-        (&["add", "-t", "list", "jobs", escaped], "1\n", Some("--value")),
+        (&["pop", "jobs"], "plain", None),
+        (&["add", "-t", "list", "jobs", escaped, "--escapes"], "1\n", None),
         (&["add", "-t", "list", "jobs", "--value", json, "--value", json], "2\n", None),
         (&["members", "jobs"], &escaped_line.repeat(3), Some("-o raw")),
-        (&["pop", "jobs"], &escaped_line, Some("-o raw")),
+        (&["pop", "jobs"], json, None),
         (&["pop", "jobs", "-o", "tsv"], &escaped_line, None),
         (&["pop", "jobs", "-o", "raw"], json, None),
     ] {

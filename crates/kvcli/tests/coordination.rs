@@ -104,7 +104,7 @@ fn a_command_is_stopped_if_the_server_stalls() {
 #[test]
 fn a_watch_merges_a_burst_and_survives_a_failed_command() {
     let (_server, user) = start();
-    user.ok("kvcli set c/a=1 && kvcli set c/a=2,other=1 && kvcli add -t list 'c/new\\nline' x && kvcli delete c/a");
+    user.ok("kvcli set c/a=1 && kvcli set c/a=2,other=1 && kvcli add -t list --escapes 'c/new\\nline' x && kvcli delete c/a");
 
     let command = "sh -c '{ echo $KVD_WATCH_REVISION $KVD_WATCH_INCOMPLETE; cat; } > run; \
                    mv run run$KVD_WATCH_INCOMPLETE; false'";

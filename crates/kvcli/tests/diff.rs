@@ -45,7 +45,7 @@ fn a_file_equals_its_import_in_any_spelling() {
         r#""change":"set","value":"b""#,
     ] {
         import(&user, records);
-        assert_eq!(user.ok("kvcli diff '' -f k.ndjson"), "", "{records}");
+        assert_eq!(user.ok("kvcli diff -f k.ndjson"), "", "{records}");
     }
 }
 
@@ -53,7 +53,7 @@ fn a_file_equals_its_import_in_any_spelling() {
 fn each_comparison_finds_the_differences_that_it_covers() {
     let (source, source_user) = start();
     let (target, target_user) = start();
-    let diff = format!("KVD_URL={} kvcli diff '' -f k.ndjson", source.url());
+    let diff = format!("KVD_URL={} kvcli diff -f k.ndjson", source.url());
     let verify = format!("kvcli mirror verify --from {} --to {}", source.url(), target.url());
 
     let list = r#""type":"list","members":[{"value":"a"},{"value":"b"}]"#;
@@ -93,7 +93,7 @@ fn a_record_without_a_whole_value_is_an_error() {
         (r#""change":"delete""#, "line 2: expected the value of a key, found a change record"),
     ] {
         write_export(&user, records);
-        let error = user.run("kvcli diff '' -f k.ndjson", 8);
+        let error = user.run("kvcli diff -f k.ndjson", 8);
         assert!(error.contains(message), "{error}");
     }
 }
@@ -105,7 +105,7 @@ fn empty_prefixes_are_equal() {
 
     assert!(user.ok("kvcli diff dev/ prod/").ends_with("no key begins with `dev/`\nno key begins with `prod/`\n"));
     for arguments in ["app web", "v1.0 v1.1", "'/a?' '/b[1]'", "dev/ -f empty.env"] {
-        assert_eq!(user.ok(&format!("kvcli diff {arguments} -q")), "warning: nothing was compared\n");
+        assert_eq!(user.ok(&format!("kvcli diff {arguments} -q")), "");
     }
 }
 
@@ -114,13 +114,12 @@ fn patterns_that_match_nothing_are_not_equal() {
     let (_server, user) = start();
     user.ok("kvcli set dev/a=1,prod/a=2 && touch empty.env");
 
-    for arguments in ["'dev/*' 'prod/*'", "none/ '*/a' -q", "'dev/*' -f empty.env"] {
+    for arguments in ["dev/ 'prod/*'", "none/ '*/a' -q", "'dev/*' -f empty.env"] {
         assert!(user.run(&format!("kvcli diff {arguments}"), 2).contains("a prefix is not a pattern"));
     }
-    assert!(user.run("kvcli diff dev/ 'prod/*'", 1).contains("omit the *"));
     assert_eq!(user.run("kvcli diff dev/ prod/", 1), "~\ta\n");
 
-    user.ok(r"kvcli diff 'dev/\x2a' 'prod/\x2a'");
+    user.ok("kvcli diff 'dev/*' 'prod/*' --yes");
     user.ok("kvcli set 'dev/*=1,prod/*=1' && kvcli diff 'dev/*' 'prod/*'");
 }
 

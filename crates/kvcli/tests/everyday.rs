@@ -105,7 +105,7 @@ fn copy_and_rename_work_across_partitions_and_json_keeps_revisions() {
         "set a=1,b=2",
         "set a=1,b=2 --get",
         "get a,b",
-        "get --prefix ''",
+        "get --all",
         "list",
         "txn script",
         "import pairs.csv",
@@ -143,7 +143,7 @@ fn only_one_of_several_concurrent_renames_succeeds() {
 fn edit_keeps_metadata_and_drops_only_the_newline_that_an_editor_adds() {
     let server = Server::start();
     let user = User::of(&server);
-    user.ok(r"kvcli set n=5 --ttl 1h --content-type text/x-count && kvcli set 'lines=a\n'");
+    user.ok(r"kvcli set n=5 --ttl 1h --content-type text/x-count && kvcli set --escapes 'lines=a\n'");
 
     for (key, text, stored) in
         [("n", r"6\n", "6"), ("lines", r"b\n", "b\n"), ("new", r"c\n", "c"), ("long", r"d\ne\n", "d\ne\n")]
@@ -163,7 +163,7 @@ fn edit_keeps_metadata_and_drops_only_the_newline_that_an_editor_adds() {
 
     assert!(user.fails("kvcli edit n", 2).contains("EDITOR"));
     assert!(user.fails("EDITOR=false kvcli edit n", 2).contains("the editor `false` failed"));
-    assert!(user.fails(r"kvcli set 'binary=\x00'; EDITOR=true kvcli edit binary", 2).contains("binary data"));
+    assert!(user.fails(r"kvcli set --escapes 'binary=\x00'; EDITOR=true kvcli edit binary", 2).contains("binary data"));
     assert_eq!(user.edited_files(), 0);
 }
 
@@ -227,16 +227,16 @@ fn first_guesses_work_or_get_a_hint_that_does() {
     }
 
     assert!(user.fails("kvcli set cfg @absent.json", 2).ends_with("kvcli set cfg --value-file absent.json\n"));
-    assert!(user.fails("kvcli set 'cfg=@my c.json'", 0).contains("--value-file 'my c.json'"));
+    assert!(user.fails("kvcli set 'cfg=@my c.json'", 2).contains("--value-file 'my c.json'"));
     for line in ["kvcli set cfg < 'my c.json'", "echo 1 | kvcli set cfg"] {
         assert!(user.fails(line, 2).ends_with("kvcli set cfg -\n"), "{line}");
     }
 
     user.ok("kvcli set user/1=a");
-    for (line, code) in [("delete 'user/*'", 0), ("delete 'user/*' --require", 1), ("get 'user/*'", 1)] {
+    for (line, code) in [("delete -k 'user/*'", 0), ("delete -k 'user/*' --require", 1), ("get 'user/*'", 1)] {
         assert!(user.fails(&format!("kvcli {line}"), code).ends_with("--prefix user/\n"), "{line}");
     }
-    assert_eq!(user.fails("kvcli set 'user/*=b' && kvcli delete 'user/*'", 0), "deleted 1, missing 0\n");
+    assert_eq!(user.fails("kvcli set 'user/*=b' && kvcli delete -k 'user/*'", 0), "deleted 1, missing 0\n");
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl Case<'_> {
 
     /// Returns all pairs as TSV, and deletes them.
     fn take_pairs(&self) -> String {
-        self.kvcli("get --prefix '' -o tsv; kvcli delete --all --yes")
+        self.kvcli("get --all -o tsv; kvcli delete --all --yes")
     }
 
     fn ttl_ms(&self, key: &str) -> Option<u64> {

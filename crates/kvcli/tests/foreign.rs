@@ -144,10 +144,9 @@ fn options_without_the_expected_effect_are_explained() {
     let file = directory.path().join("out.env");
     let dump = sample("consul.json");
     for (args, note) in [
-        (&["import", dump.as_str(), "--database", "1"][..], "--database is ignored"),
+        (&["import", dump.as_str(), "--database", "0"][..], "--database is ignored"),
         (&["export", "-f", file.to_str().unwrap()][..], "written as NDJSON; to write a .env file, add --format env"),
         (&["export", "-o", "tsv"][..], "written as NDJSON; for a tab-separated table"),
-        (&["delete", "--prefix", "app/*", "--yes"][..], "* is not a wildcard"),
     ] {
         let (_, stderr, code) = kvcli(&server, args);
         assert!(code == 0 && stderr.contains(note), "{args:?}: {stderr}");

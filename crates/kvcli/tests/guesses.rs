@@ -4,8 +4,6 @@ use kvd_testkit::Server;
 
 use crate::user::User;
 
-const MONGODB: &str = "url=mongodb://db1:27017,db2:27017/app?replicaSet=rs0";
-
 fn start() -> (Server, User) {
     let server = Server::start();
     let user = User::at(server.url());
@@ -19,85 +17,7 @@ fn write(user: &User, name: &str, bytes: &[u8]) {
 
 /// Returns all pairs as TSV, and deletes them.
 fn take_pairs(user: &User) -> String {
-    user.ok("kvcli get --prefix '' -o tsv -q && kvcli delete --all --yes -q")
-}
-
-#[test]
-fn commas_that_look_like_part_of_a_value_cause_a_warning() {
-    let (_server, user) = start();
-
-    for pair in [
-        MONGODB,
-        "url=redis://a:1,b:2/db=3",
-        "brokers=a:9092,b:9092/acks=1",
-        "language=en-US,en;q=0.9",
-        "options=-Xmx1g,-Dmode=fast",
-        "sql=select a,b from t where c=1",
-        "call=f(a,b=1)",
-        "image=data:image/png;base64,aGk=",
-        "secrets=YQ,Yg==",
-    ] {
-        let printed = user.ok(&format!("kvcli set -q '{pair}'"));
-        assert!(printed.starts_with("warning: ") && printed.contains("-f KEY=VALUE"), "{pair}: {printed}");
-        assert_eq!(take_pairs(&user).lines().count(), 2, "{pair}");
-
-        assert_eq!(user.ok(&format!("kvcli set -q -f '{pair}'")), "");
-        assert_eq!(take_pairs(&user), format!("{}\n", pair.replacen('=', "\t", 1)));
-    }
-
-    let printed = user.ok(&format!("printf '%s\\n' 'get a' 'set {MONGODB}' | kvcli txn"));
-    assert!(printed.contains("warning: standard input:2: a comma starts a new pair"), "{printed}");
-}
-
-#[test]
-fn ordinary_lists_are_silent() {
-    let (_server, user) = start();
-
-    for pairs in [
-        "key1=val,key2=123,key3=xyz",
-        "a=http://x/,b=http://y/?q=1",
-        "app/url=http://x,app/name=y",
-        "name=x,user:1=y,app/b=",
-        "k1=aGVsbA==,k2=d29ybGQ=",
-        "first name=Ada,last name=King",
-        r"url=http://h/?a\=1,b=2",
-    ] {
-        assert_eq!(user.ok(&format!("kvcli set -q '{pairs}'")), "", "{pairs}");
-    }
-    for keys in ["key1,key2,key3", "user:1,user:2", "1,2", "http://a/,http://b/", "id=1,id=2"] {
-        assert_eq!(user.ok(&format!("kvcli delete -q '{keys}'")), "", "{keys}");
-    }
-}
-
-#[test]
-fn commas_that_look_like_part_of_a_key_cause_a_warning() {
-    let (_server, user) = start();
-
-    for key in ["geo:51.5,7", "King, Ada", "page:http://h/?tags=a,b", "cn=ada,dc=example", "f(a,b)"] {
-        for (command, code) in [("get", 1), ("exists", 1), ("delete", 0)] {
-            let printed = user.run(&format!("kvcli {command} -q '{key}'"), code);
-            assert!(printed.contains("warning: a comma starts a new key"), "{command} {key}: {printed}");
-            assert!(!user.run(&format!("kvcli {command} -q -k '{key}'"), code).contains("warning"));
-        }
-    }
-}
-
-#[test]
-fn a_terminal_is_asked_before_doubtful_input_changes_data() {
-    let (_server, user) = start();
-    write(&user, "script", format!("set {MONGODB}").as_bytes());
-    write(&user, "list.json", br#"[{"key":"a","value":"a3Zk"}]"#);
-    user.ok("kvcli set 7=kept");
-
-    for arguments in
-        [&format!("set '{MONGODB}'"), "delete geo:51.5,7", "txn script", "import list.json", "backup create -"]
-    {
-        let mut terminal = user.typed(&format!("kvcli {arguments}"));
-        terminal.wait_for("continue?");
-        terminal.type_in("n\n");
-        assert_eq!(terminal.finish().0.code(), Some(2), "{arguments}");
-    }
-    assert_eq!(take_pairs(&user), "7\tkept\n");
+    user.ok("kvcli get --all -o tsv -q && kvcli delete --all --yes -q")
 }
 
 #[test]
@@ -120,7 +40,7 @@ fn properties_are_read_as_java_reads_them() {
     ] {
         write(&user, "app.properties", bytes);
         for command in ["import app.properties", "set --from app.properties", "import - --format properties"] {
-            user.ok(&format!("kvcli {command} < app.properties && kvcli diff '' -f app.properties"));
+            user.ok(&format!("kvcli {command} < app.properties && kvcli diff -f app.properties"));
             assert_eq!(take_pairs(&user), expected, "{command}");
         }
     }
@@ -192,7 +112,7 @@ fn an_env_export_with_the_extension_of_properties_causes_a_warning_but_no_questi
     let (_server, user) = start();
     user.ok("kvcli set 'A=two words' && kvcli export --format env -f app.properties");
 
-    let mut terminal = user.typed("kvcli import app.properties");
+    let mut terminal = user.on_terminal("kvcli import app.properties");
     terminal.wait_for("--format env");
     assert_eq!(terminal.finish().0.code(), Some(0));
 
@@ -224,7 +144,7 @@ fn consul_values_are_not_stored_as_base64_silently() {
     assert_eq!(take_pairs(&user), "a\ta3Zk\n");
 
     write(&user, "list.json", br#"[{"key":"a","value":"a3Zk\n"}]"#);
-    let mut terminal = user.typed("kvcli import list.json");
+    let mut terminal = user.on_terminal("kvcli import list.json");
     terminal.wait_for("--format consul");
     assert_eq!(terminal.finish().0.code(), Some(0));
     assert_eq!(take_pairs(&user), "a\ta3Zk\\n\n");

@@ -199,19 +199,6 @@ fn the_flags_of_redis_get_flags_that_start_a_server() {
 }
 
 #[test]
-fn a_delete_with_an_empty_prefix_can_be_undone() {
-    let server = Server::start_with(&["--fsync", "always"]);
-    let user = User::at(server.url());
-    user.ok("kvcli set a=1 && kvcli set b=2");
-
-    let message = user.ok("kvcli delete --prefix \"$UNSET\" --yes");
-    assert!(message.starts_with("deleted 2\nwarning: the prefix was empty"), "{message}");
-    let [rewind, import] = &suggestions(&message)[..] else { panic!("{message}") };
-    user.ok(&format!("{rewind} --data-dir {} && {import}", server.data_dir().display()));
-    assert_eq!(user.ok("kvcli get a,b"), "a\t1\nb\t2\n");
-}
-
-#[test]
 fn errors_about_files_name_the_cause() {
     let server = Server::start();
     let user = User::at(server.url());

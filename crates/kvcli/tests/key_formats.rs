@@ -69,7 +69,7 @@ fn a_listing_is_a_file_of_keys() {
     user.ok("kvcli list --sort | kvcli delete --require --keys-from - --key-format escaped");
     assert_eq!(user.ok("kvcli list"), "");
 
-    user.ok(r"kvcli set '\xff=1' -k '' --value 2");
+    user.ok(r"kvcli set --escapes '\xff=1' -k '' --value 2");
     assert_eq!(user.ok(r"printf '/w==\r\n\n' | kvcli get --keys-from - --key-format base64"), "\\xff\t1\n\t2\n");
     assert_eq!(user.ok(r"printf '/w==\0' | kvcli get --keys-from - -0 --key-format base64"), "1");
 }
@@ -92,7 +92,7 @@ fn every_command_takes_a_key_or_prefix_in_each_format() {
             ("KV exists -- KEY && KV head -- KEY > out && KV history -- KEY > out", ""),
             ("KV expire -- KEY 1h > out && KV persist --prefix KEY > out && KV ttl -- KEY", "none\n"),
             ("KV expire --prefix KEY 1h > out && KV persist -- KEY > out && KV ttl -- KEY", "none\n"),
-            (r"KV append -- KEY '\t' && KV get -k KEY", "2\n5\t"),
+            (r"KV append --escapes -- KEY '\t' && KV get -k KEY", "2\n5\t"),
             ("KV rename -- KEY '' && KV copy -- '' KEY && KV delete '' > out && kvcli list", &listed),
             ("KV export -- KEY | grep -c key_b64", "1\n"),
             ("KV top --largest -- KEY | grep -c xff", "1\n"),
@@ -129,14 +129,14 @@ fn scripts_and_shells_inherit_the_format() {
 }
 
 #[test]
-fn arguments_that_the_format_misses_are_reported() {
+fn arguments_that_the_format_misses_are_refused() {
     let server = Server::start();
     let user = User::at(server.url());
 
     for (line, code, message) in [
-        ("kvcli --key-format base64 set a=1", 0, "does not apply to KEY=VALUE"),
-        ("echo set a=1 | kvcli --key-format base64 txn", 0, "does not apply to KEY=VALUE"),
-        ("kvcli --key-format base64 redis get a", 0, "--key-format is ignored"),
+        ("kvcli --key-format base64 set a=1", 2, "does not apply to KEY=VALUE"),
+        ("echo set a=1 | kvcli --key-format base64 txn", 2, "does not apply to KEY=VALUE"),
+        ("kvcli --key-format base64 redis get a", 2, "--key-format is ignored"),
         ("kvcli --key-format base64 get a", 2, "not valid base64"),
         (r"kvcli --key-format escaped get 'a\q'", 2, "use --key-format literal"),
         // Without the option, a missing value is still an error.

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::user::User;
 
 fn check_ranges(user: &User) {
-    user.ok(r"kvcli set 'a=1,b/1=1,b/2=1,c\,d=1,e\x0d\\=1,\xff=1' && kvcli set -k '' --value 1 && kvcli --db 3 set x=1,y=1,z=1");
+    user.ok(r"kvcli set --escapes 'a=1,b/1=1,b/2=1,c\,d=1,e\x0d\\=1,\xff=1' && kvcli set -k '' --value 1 && kvcli --db 3 set x=1,y=1,z=1");
 
     for (arguments, keys) in [
         ("--limit 3", "\na\nb/1\n"),
@@ -14,7 +14,7 @@ fn check_ranges(user: &User) {
         ("--after b/1 --limit 2", "b/2\nc,d\n"),
         (r"--after 'c\,d' -n 1", "e\\r\\\\\n"),
         ("--after f --limit 100000", "\\xff\n"),
-        (r"--after '\xff'", ""),
+        (r"--after '\xff' --escapes", ""),
         ("b/ --after a", "b/1\nb/2\n"),
         ("b/ --after c", ""),
         ("--delimiter / --after a --limit 2", "b/\nc,d\n"),
@@ -29,7 +29,7 @@ fn check_ranges(user: &User) {
     let all = user.ok("kvcli list --sort");
     let lines: Vec<&str> = all.lines().collect();
     for pair in lines.windows(2) {
-        assert_eq!(user.ok(&format!("kvcli list --after '{}' -n 1", pair[0])), format!("{}\n", pair[1]));
+        assert_eq!(user.ok(&format!("kvcli list --escapes --after '{}' -n 1", pair[0])), format!("{}\n", pair[1]));
     }
 }
 
@@ -88,7 +88,8 @@ fn a_restricted_token_lists_only_its_prefix() {
 fn invalid_ranges_are_rejected() {
     let server = Server::start();
     let user = User::at(server.url());
-    for (arguments, message) in [("--limit 0", "--limit"), (r"--after 'a\q'", r"--after: unknown escape \q")] {
+    for (arguments, message) in [("--limit 0", "--limit"), (r"--after 'a\q' --escapes", r"--after: unknown escape \q")]
+    {
         let error = user.run(&format!("kvcli list {arguments}"), 2);
         assert!(error.contains(message), "{arguments}: {error}");
     }

@@ -1,5 +1,6 @@
 //! Integration tests that run the real `kvcli` binary against a server.
 
+mod arguments;
 mod backups;
 mod caches;
 mod collections;

@@ -19,7 +19,8 @@ fn get_output_can_be_piped_into_another_store() {
     for format in ["ndjson", "tsv"] {
         let from = Server::start();
         let to = Server::start();
-        let sets = "kvcli set --content-type text/plain 'a=tab\\there' && printf 'a\\377\\0\\n' | kvcli set bin - &&
+        let sets =
+            "kvcli set --content-type text/plain --escapes 'a=tab\\there' && printf 'a\\377\\0\\n' | kvcli set bin - &&
             kvcli set temp=x --ttl 1h && kvcli set -k '' --value empty-key && kvcli set none=";
         assert_eq!(shell(&from, sets), (0, String::new()));
 

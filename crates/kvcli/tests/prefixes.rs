@@ -11,7 +11,7 @@ use crate::user::User;
 fn start() -> (Server, User) {
     let server = Server::start();
     let user = User::at(server.url());
-    user.ok(r"kvcli set a/text=1 --content-type text/x-one && kvcli set 'a/\xff=\xfe',outside=1");
+    user.ok(r"kvcli set a/text=1 --content-type text/x-one && kvcli set --escapes 'a/\xff=\xfe',outside=1");
     user.ok("kvcli redis rpush a/list $(seq 2500)");
     (server, user)
 }
@@ -33,13 +33,13 @@ fn a_dry_run_names_the_keys_and_changes_nothing() {
 }
 
 #[test]
-fn an_empty_or_unknown_prefix_changes_no_expiry() {
+fn an_unknown_prefix_changes_no_expiry_and_all_keys_need_a_confirmation() {
     let (_server, user) = start();
-    assert!(user.run("kvcli expire --prefix \"$UNSET\" 1h", 2).contains("add --yes"));
+    assert!(user.run("kvcli expire --all 1h", 2).contains("add --yes"));
     assert!(user.run("kvcli expire --prefix 'a/*' 1h", 1).contains("omit the *"));
     assert_eq!(user.ok("kvcli ttl a/text"), "none\n");
 
-    assert_eq!(user.ok("kvcli expire --prefix '' 1h --yes"), "changed the expiry of 4 of 4 keys\n");
+    assert_eq!(user.ok("kvcli expire --all 1h --yes"), "changed the expiry of 4 of 4 keys\n");
     user.ok("kvcli persist --prefix a/");
     assert_eq!(user.ok("kvcli ttl a/list"), "none\n");
     assert_ne!(user.ok("kvcli ttl outside"), "none\n");
@@ -77,7 +77,7 @@ fn a_diff_compares_members_and_files() {
     assert!(user.run("head -n 3 all.ndjson | kvcli diff a/ -f -", 8).contains("incomplete"));
     assert!(user.run("cat all.ndjson all.ndjson | kvcli diff a/ -f -", 8).contains("follows the final record"));
     assert!(user.run("kvcli diff a/ -f all.cbor", 2).contains("CBOR"));
-    assert!(user.run("kvcli diff '' -f all.ndjson --db all", 2).contains("--db N"));
+    assert!(user.run("kvcli diff -f all.ndjson --db all", 2).contains("--db N"));
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn a_wait_needs_a_valid_token_for_both_lists() {
     user.ok("kvcli add -t list app/jobs 1");
     user.run("kvcli pop app/jobs --wait 1m --to other", 6);
     user.run("kvcli pop other --wait 1m --to app/active", 6);
-    assert_eq!(user.ok("kvcli pop app/jobs --wait 1m --to app/active"), "1\n");
+    assert_eq!(user.ok("kvcli pop app/jobs --wait 1m --to app/active"), "1");
 
     let observer = &mut RespConnection::open(server.resp_address());
     assert_eq!(observer.run_line(&format!("AUTH {}", user.ok("cat admin").trim())), "OK");

@@ -83,8 +83,8 @@ fn standard_input_can_replace_any_argument() {
     for (line, expected) in [
         ("kvcli redis -X PAYLOAD restore b 0 PAYLOAD replace < a.dump && kvcli get b", "OK\nnew"),
         ("printf input | kvcli redis -X rpush rpush list rpush rpush", "2\n"),
-        // After the command's name, the option is data, and causes no warning.
-        ("kvcli redis rpush list -X", "3\n"),
+        // After the command's name, the option is data.
+        ("kvcli redis -- rpush list -X", "3\n"),
         ("kvcli redis lrange list 0 -1", "input\nrpush\n-X\n"),
     ] {
         assert_eq!(user.ok(line), expected, "{line}");

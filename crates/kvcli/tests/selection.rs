@@ -21,6 +21,7 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
     let (_server, user) = start();
     user.ok("kvcli backup create saved");
 
+    // The code 0 applies unless the prefix ends with `*`.
     for (command, code) in [
         ("get --prefix P", 1),
         ("list P", 0),
@@ -39,7 +40,7 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
     ] {
         for pattern in ["'user:*'", "'user:?'", "'*:1'"] {
             let line = format!("kvcli {}", command.replace('P', pattern));
-            let message = user.run(&line, code);
+            let message = user.run(&line, if pattern.ends_with("*'") { 1 } else { code });
             assert!(message.contains("not a pattern"), "{line}: {message}");
         }
     }
@@ -49,9 +50,17 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
 fn every_command_explains_a_pattern_in_place_of_a_key() {
     let (_server, user) = start();
 
-    for command in
-        ["get K", "get 7 K", "exists K", "head K", "ttl K", "expire K 1h", "members K", "rename K b", "rm K --require"]
-    {
+    for command in [
+        "get K",
+        "get 7 K",
+        "exists K",
+        "head K",
+        "ttl K",
+        "expire K 1h",
+        "members K",
+        "rename K b",
+        "rm -k K --require",
+    ] {
         let message = user.run(&format!("kvcli {}", command.replace('K', "'user:*'")), 1);
         assert!(message.contains("--prefix user:"), "{command}: {message}");
         assert_eq!(user.ok(&format!("{} | sort", suggestion(&message))), "user:1\nuser:2\n");
@@ -65,7 +74,8 @@ fn wildcards_in_real_names_get_no_advice() {
     user.ok("kvcli set 'a*=1,a*b=2'");
 
     assert_eq!(user.ok("kvcli export 'a*' -f out && kvcli get --prefix 'a*'"), "a*\t1\na*b\t2\n");
-    assert_eq!(user.ok("kvcli delete 'a*'"), "deleted 1, missing 0\n");
+    assert!(user.run("kvcli delete 'a*'", 2).contains("for that key, use -k KEY"));
+    assert_eq!(user.ok("kvcli delete -k 'a*'"), "deleted 1, missing 0\n");
     assert_eq!(user.run("kvcli get '/page?id'", 1), "missing: /page?id\n");
 }
 
@@ -90,7 +100,7 @@ fn an_empty_export_is_reported_even_in_a_quiet_script() {
 #[test]
 fn the_pipelines_in_the_help_pass_exact_keys() {
     let (_server, user) = start();
-    user.ok(r"kvcli set 'tmp/draft\,7=x' 'tmp/draft\\n\n=x' 'user/51.5\,7=x'");
+    user.ok(r"kvcli set --escapes 'tmp/draft\,7=x' 'tmp/draft\\n\n=x' 'user/51.5\,7=x'");
 
     for (command, expected) in [("get", "user/51.5,7"), ("list", "tmp/draft,7\tx"), ("delete", "deleted 2, missing 0")]
     {
@@ -104,7 +114,7 @@ fn the_pipelines_in_the_help_pass_exact_keys() {
 #[test]
 fn a_misread_listing_gets_the_pipeline_that_works() {
     let (_server, user) = start();
-    user.ok(r"kvcli set 'user:\t3=c'");
+    user.ok(r"kvcli set --escapes 'user:\t3=c'");
 
     for (line, code) in [
         ("kvcli list | kvcli get --keys-from -", 1),
@@ -132,7 +142,7 @@ fn a_dry_run_changes_nothing_however_the_keys_are_selected() {
         ("delete --prefix none", 0, ""),
         ("delete --all --yes", 0, "7\nuser:1\nuser:2\nuser:list\n"),
         ("delete --all --db 1", 0, ""),
-        ("delete geo:51.5,7 user:list", 0, "7\nuser:list\n"),
+        ("delete none,7 user:list", 0, "7\nuser:list\n"),
         ("delete 7,7", 0, "7\n"),
         ("delete none,7 --require", 1, "7\n"),
         ("persist 7", 0, "7\n"),
@@ -154,7 +164,7 @@ fn a_repeated_key_does_not_fail_a_deletion_that_requires_its_keys() {
 
     for option in ["--dry-run", ""] {
         user.run(&format!("kvcli delete 7,none,7 --require {option}"), 1);
-        user.ok(&format!("kvcli delete 7,user:1,7 --require {option}"));
+        user.ok(&format!("kvcli delete user:1 7,7 --require {option}"));
     }
 
     assert_eq!(user.ok("kvcli list"), "user:2\n");
@@ -191,19 +201,6 @@ fn a_set_with_if_value_writes_only_if_every_key_has_that_value() {
 
     user.ok(r"kvcli set -f 'user:1=-a,\n' --if-value a && kvcli set user:1= --if-value '-a,\n'");
     assert_eq!(user.ok("kvcli set user:1=last --if-value '' && kvcli get user:1"), "last");
-}
-
-#[test]
-fn escapes_that_make_json_invalid_get_a_note() {
-    let (_server, user) = start();
-
-    for arguments in [r#"set 'k={"a":"x\ny"}'"#, r#"set 'a=1,k=["\\d"\,1]'"#, r#"append k '{"a":"x\ty"}'"#] {
-        assert!(user.ok(&format!("kvcli {arguments}")).contains("invalid JSON"), "{arguments}");
-    }
-    for pair in [r#"'k={"a":"x\\ny"\,"b":1}'"#, r"'k=[info]\n'", r"'k={\n}'", r#"-f 'k={"a":"x\ny","b":1}'"#] {
-        assert_eq!(user.ok(&format!("kvcli set {pair}")), "", "{pair}");
-    }
-    assert_eq!(user.ok("kvcli get k"), r#"{"a":"x\ny","b":1}"#);
 }
 
 #[test]

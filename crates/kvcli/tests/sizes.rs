@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::user::User;
 
-const KEYS: &str = r"kvcli set 'user:1:name=Ada,user:2:name=Grace,user:count=2,img/a=0123456789012345,\xff\x1b=x' &&
+const KEYS: &str = r"kvcli set --escapes 'user:1:name=Ada,user:2:name=Grace,user:count=2,img/a=0123456789012345,\xff\x1b=x' &&
     kvcli --db 3 set user:9=012345678901234567890123456789";
 
 fn check_reports(user: &User) {
@@ -35,7 +35,7 @@ size  share  keys  db  prefix
 
     let item = json!({ "key_b64": "/xs=", "db": 0, "bytes": 3, "value_bytes": 1 });
     let total = json!({ "keys": 1, "key_bytes": 2, "value_bytes": 1 });
-    assert_eq!(user.json(r"kvcli top --largest '\xff'"), json!({ "items": [item], "total": total }));
+    assert_eq!(user.json(r"kvcli top --largest --escapes '\xff'"), json!({ "items": [item], "total": total }));
     let line = r#"{"prefix":"img/","db":0,"bytes":21,"value_bytes":16,"keys":1}"#;
     assert_eq!(user.ok("kvcli top --prefixes i -o ndjson").trim_end(), line);
 }

@@ -101,7 +101,7 @@ fn raw_pop_of_one_value_adds_no_line_break() {
     RespConnection::open(server.resp_address()).run_line("RPUSH queue job job job job");
 
     assert_eq!(printed(&server, directory.path(), "kvcli pop queue -o raw"), "job");
-    assert_eq!(printed(&server, directory.path(), "kvcli pop queue"), "job\n");
+    assert_eq!(printed(&server, directory.path(), "kvcli pop queue -o tsv"), "job\n");
     assert_eq!(printed(&server, directory.path(), "kvcli pop queue -o raw --count 2"), "job\njob\n");
 }
 
@@ -134,7 +134,7 @@ fn assert_round_trip(server: &Server, pairs: &Pairs) {
         assert_eq!(connection.command(&[b"SET", &key[..], value]).to_string(), "OK");
         keys.push(key.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>());
     }
-    get.args(["get", "-o", "tsv", &keys.join(",")]).stdout(File::create(&file).unwrap());
+    get.args(["get", "--escapes", "-o", "tsv", &keys.join(",")]).stdout(File::create(&file).unwrap());
     assert!(get.status().unwrap().success());
 
     connection.run_line("FLUSHALL");

@@ -104,12 +104,16 @@ fn binary_input_is_stored_unchanged() {
     }
 
     // A key that starts with a byte order mark is distinct from the same key without one.
-    printed(&server, path, r"kvcli set a=plain; kvcli set '\xef\xbb\xbfa=marked'; kvcli list '\xef' > keys");
+    printed(
+        &server,
+        path,
+        r"kvcli set a=plain; kvcli set --escapes '\xef\xbb\xbfa=marked'; kvcli list --escapes '\xef' > keys",
+    );
     assert_eq!(fs::read_to_string(path.join("keys")).unwrap(), "\\xef\\xbb\\xbfa\n");
     let (_, _, stderr) = shell(&server, path, "kvcli delete --keys-from keys");
     assert!(stderr.starts_with("deleted 0, missing 1\nhint: ") && stderr.contains("--keys-from - -0"), "{stderr}");
 
-    let exact = r"kvcli list -0 '\xef' | kvcli get --keys-from - -0; kvcli get '\xef\xbb\xbfa,a' > pairs; cat pairs";
+    let exact = r"kvcli list -0 --escapes '\xef' | kvcli get --keys-from - -0; kvcli get --escapes '\xef\xbb\xbfa,a' > pairs; cat pairs";
     assert_eq!(printed(&server, path, exact), "marked\\xef\\xbb\\xbfa\tmarked\na\tplain\n");
     assert_eq!(
         printed(&server, path, "kvcli delete --all --yes -q; kvcli set --from pairs --format tsv; kvcli get a"),

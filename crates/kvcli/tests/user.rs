@@ -44,18 +44,6 @@ impl User {
         TerminalSession::start(self.command(line))
     }
 
-    /// Runs a command as an interactive shell does, in its own process group. It may start with variable assignments.
-    pub(crate) fn typed(&self, line: &str) -> TerminalSession {
-        self.on_terminal(&format!("exec setsid --ctty env {line}"))
-    }
-
-    /// Runs lines as a shell script that a person has started on a terminal.
-    pub(crate) fn script_on_terminal(&self, lines: &str) -> TerminalSession {
-        // The last line keeps the shell from replacing itself with a command.
-        std::fs::write(self.home.path().join("script.sh"), format!("{lines}\nexit $?\n")).unwrap();
-        self.typed("sh script.sh")
-    }
-
     /// Checks the exit code, and returns standard output followed by standard error.
     #[track_caller]
     pub(crate) fn run(&self, line: &str, code: i32) -> String {

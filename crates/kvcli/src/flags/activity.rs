@@ -34,7 +34,7 @@ Examples:
   kvcli top --prefixes user:                 the next level below user:"
 )]
 pub(crate) struct Top {
-    /// With --largest or --prefixes, scan only keys with this prefix; escapes: \, \= \\ \n \t \xHH
+    /// With --largest or --prefixes, scan only keys with this prefix
     #[arg(requires = "scan")]
     pub(crate) prefix: Option<OsString>,
 

@@ -44,15 +44,19 @@ pub(crate) struct Get {
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) rev: Option<u64>,
 
-    /// Get all keys that start with PREFIX, sorted by key; accepts backslash escapes
+    /// Get all keys that start with PREFIX, sorted by key
     ///
     /// The keys are read in pages, each at its own revision; `kvcli export PREFIX` reads them at one revision. If no
     /// key has the prefix, the exit code is 1.
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "rev", "KEYS", "key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
+    /// Get all keys in the database, as --prefix does for some
+    #[arg(long, conflicts_with_all = ["prefix", "keys_from", "rev", "KEYS", "key", "key-b64"])]
+    pub(crate) all: bool,
+
     /// Remove PREFIX from each printed key
-    #[arg(long, requires = "prefix", conflicts_with_all = ["keys_from", "KEYS", "key", "key-b64"])]
+    #[arg(long, requires = "prefix", conflicts_with_all = ["all", "keys_from", "KEYS", "key", "key-b64"])]
     pub(crate) strip_prefix: bool,
 }
 
@@ -65,7 +69,7 @@ pub(crate) struct Delete {
     #[arg(long)]
     pub(crate) require: bool,
 
-    /// Delete all keys that start with PREFIX; accepts backslash escapes
+    /// Delete all keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
 
@@ -89,11 +93,11 @@ pub(crate) struct Incr {
     #[command(flatten)]
     pub(crate) words: IncrWords,
 
-    /// Increment this field of a hash; escapes: \\ \n \t \xHH
+    /// Increment this field of a hash
     #[arg(long, value_name = "NAME", group = "member_name", allow_hyphen_values = true)]
     pub(crate) field: Option<OsString>,
 
-    /// Increment the score of this member of a sorted set; accepts the same escapes
+    /// Increment the score of this member of a sorted set
     #[arg(long, value_name = "NAME", group = "member_name", allow_hyphen_values = true)]
     pub(crate) member: Option<OsString>,
 
@@ -143,7 +147,7 @@ pub(crate) struct Stats {
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// Export only keys with this prefix; escapes: \, \= \\ \n \t \xHH
+    /// Export only keys with this prefix
     pub(crate) prefix: Option<OsString>,
 
     /// Write to this file once the export is complete; - is standard output, which is the default
@@ -199,7 +203,7 @@ pub(crate) struct Import {
     #[arg(long, value_name = "MODE", value_enum, default_value = "upsert")]
     pub(crate) mode: ImportMode,
 
-    /// Put PREFIX before each key of the file; accepts backslash escapes
+    /// Put PREFIX before each key of the file
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
 
@@ -255,7 +259,7 @@ pub(crate) enum Tx {
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// List only keys with this prefix; escapes: \, \= \\ \n \t \xHH
+    /// List only keys with this prefix
     pub(crate) prefix: Option<OsString>,
 
     /// Group keys like directories: truncate each key at the first TEXT after the prefix, and list each group once
@@ -266,7 +270,7 @@ pub(crate) struct List {
     #[arg(long)]
     pub(crate) sort: bool,
 
-    /// Start after KEY, which need not exist; implies --sort; escapes: \\ \n \t \xHH
+    /// Start after KEY, which need not exist; implies --sort
     #[arg(long, value_name = "KEY")]
     pub(crate) after: Option<OsString>,
 

@@ -86,7 +86,7 @@ pub(crate) struct RestoreBackup {
     /// The backup to restore [default: the newest, if all backups are of one store]
     #[arg(long)]
     pub(crate) id: Option<Id>,
-    /// Restore only the keys that start with PREFIX; escapes: \, \\ \n \t \xHH
+    /// Restore only the keys that start with PREFIX
     #[arg(long, conflicts_with = "tokens_file")]
     pub(crate) prefix: Option<OsString>,
     /// Delete all keys in all databases first, or with --prefix only the selected keys

@@ -28,7 +28,7 @@ pub(crate) struct Members {
     #[command(flatten)]
     pub(crate) words: OneKeyWords,
 
-    /// Print only the member with this field, value or entry ID; escapes: \\ \n \t \xHH
+    /// Print only the member with this field, value or entry ID
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) name: Option<OsString>,
 
@@ -130,12 +130,13 @@ pub(crate) struct Remove {
 /// Remove and print members of a list, sorted set or set
 ///
 /// The command takes the first element of a list, the member of a sorted set with the lowest score, or a random member
-/// of a set. The output is like that of `kvcli members`. If the key does not exist, the exit code is 1.
+/// of a set. One element of a list or a set is printed as `kvcli get` prints a value, so a pipe gets its exact bytes. The
+/// output of a sorted set, or for a higher --count, is like that of `kvcli members`. If the key does not exist, the exit code is 1.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kvcli pop jobs -o raw | jq .     the exact bytes, without backslash escapes
-  kvcli pop jobs --wait 30s --to active -o raw > job     wait for a job, and keep it until it is acknowledged
+  kvcli pop jobs | jq .
+  kvcli pop jobs --wait 30s --to active > job     wait for a job, and keep it until it is acknowledged
   kvcli pop scores --back --count 3")]
 pub(crate) struct Pop {
     #[command(flatten)]
@@ -153,7 +154,7 @@ pub(crate) struct Pop {
     #[arg(long, value_name = "DURATION", value_parser = wait)]
     pub(crate) wait: Option<Duration>,
 
-    /// Move the elements to the back of this list in the same commit; escapes: \\ \n \t \xHH
+    /// Move the elements to the back of this list in the same commit
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
     pub(crate) to: Option<OsString>,
 

@@ -94,10 +94,14 @@ Examples:
   kvcli watch config/ --initial              print the current keys, and then their changes
   kvcli watch config/ -- nginx -s reload
   kvcli watch config/ -0 -- xargs -0 -n 1 kvcli head -k
-  kvcli watch '' -- ./changed.sh             run a command after a change to any key")]
+  kvcli watch --all -- ./changed.sh          run a command after a change to any key")]
 pub(crate) struct Watch {
-    /// Watch only keys with this prefix; escapes: \, \= \\ \n \t \xHH
+    /// Watch only keys with this prefix
     prefix: Option<OsString>,
+
+    /// Watch all keys, which is the default; a single word after -- is then the command instead of the prefix
+    #[arg(long, conflicts_with = "prefix")]
+    all: bool,
 
     /// Start at this revision instead of the next change
     #[arg(long, value_name = "REVISION", value_parser = revision)]
@@ -129,20 +133,23 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Returns a hint if the arguments are probably not what the user means.
-    pub(crate) fn hint(&self) -> Option<&'static str> {
-        let prefix = self.prefix_and_command().0?.as_encoded_bytes();
-        let may_be_command = self.prefix.is_none() && !prefix.starts_with(b"-");
-        may_be_command.then_some(
-            "a single word after -- is the prefix; to run it after any change, use `kvcli watch '' -- COMMAND`",
-        )
+    /// Returns a doubt if the prefix is probably meant as something else.
+    pub(crate) fn doubt(&self) -> Option<&'static str> {
+        match self.prefix_and_command().0?.as_encoded_bytes() {
+            [.., b'*'] => Some("a prefix is not a pattern, so omit the *; to keep it, add --key-format literal"),
+            [first, ..] if self.prefix.is_none() && *first != b'-' => Some(
+                "a single word after -- is the prefix, but looks like a command; for the prefix, omit --; for the command, \
+                 use `kvcli watch --all -- COMMAND`",
+            ),
+            _ => None,
+        }
     }
 
     /// Returns the prefix and the command. Without another prefix, a single word after `--` is the prefix, which may start with
     /// a dash.
     pub(crate) fn prefix_and_command(&self) -> (Option<&OsString>, &[OsString]) {
         match (&self.prefix, &self.command[..]) {
-            (None, [prefix]) => (Some(prefix), &[]),
+            (None, [prefix]) if !self.all => (Some(prefix), &[]),
             (prefix, command) => (prefix.as_ref(), command),
         }
     }
@@ -150,7 +157,7 @@ impl Watch {
     /// Returns the argument that [`Watch::prefix_and_command`] takes as the prefix.
     pub(crate) fn prefix_mut(&mut self) -> Option<&mut OsString> {
         match (&mut self.prefix, &mut self.command[..]) {
-            (None, [prefix]) => Some(prefix),
+            (None, [prefix]) if !self.all => Some(prefix),
             (prefix, _) => prefix.as_mut(),
         }
     }

@@ -28,12 +28,22 @@ pub(crate) struct CopyKey {
     pub(crate) arguments: TwoKeys,
 
     /// Treat both names as prefixes, and copy all keys that start with the first one
-    #[arg(long)]
-    pub(crate) prefix: bool,
+    #[arg(long, group = "many")]
+    prefix: bool,
 
-    /// Print the keys that --prefix selects with their new names, and change nothing
-    #[arg(long, requires = "prefix")]
+    /// Copy all keys in the database, and put the one name before each of them
+    #[arg(long, group = "many")]
+    pub(crate) all: bool,
+
+    /// Print the keys that --prefix or --all selects with their new names, and change nothing
+    #[arg(long, requires = "many")]
     pub(crate) dry_run: bool,
+}
+
+impl CopyKey {
+    pub(crate) fn has_many(&self) -> bool {
+        self.all || self.prefix
+    }
 }
 
 /// Rename a key, keeping its content type and expiry

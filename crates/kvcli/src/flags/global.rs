@@ -35,6 +35,13 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "FORMAT", value_enum, help_heading = "Global options")]
     pub(crate) key_format: Option<KeyFormat>,
 
+    /// Decode \\ \n \r \t and \xHH in keys, prefixes and values
+    ///
+    /// Without this option, an argument with a backslash is rejected, except for \, and \= in keys and pairs. The values of
+    /// -k, -f and --value are always literal. The option also applies to the lines of txn and shell.
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub(crate) escapes: bool,
+
     /// The output format
     #[arg(
         short,
@@ -55,14 +62,14 @@ pub(crate) struct Global {
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
 
-    /// Do not ask for confirmation, even before deleting keys or revoking tokens
+    /// Delete keys or revoke tokens without asking, and accept input that looks like a mistake
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) yes: bool,
 }
 
 impl Global {
     /// Uses the shell's startup options as the defaults for options that a line does not set. This applies to the
-    /// database, the read consistency, the formats of keys and output, `--quiet` and `--yes`.
+    /// database, the read consistency, the formats of keys and output, `--escapes`, `--quiet` and `--yes`.
     pub(crate) fn or(self, shell: &Global) -> Global {
         let has_format = self.json || self.output != Format::Auto;
         Global {
@@ -72,6 +79,7 @@ impl Global {
             tx: self.tx,
             read: self.read.or(shell.read),
             key_format: self.key_format.or(shell.key_format),
+            escapes: self.escapes || shell.escapes,
             output: if has_format { self.output } else { shell.output },
             json: if has_format { self.json } else { shell.json },
             quiet: self.quiet || shell.quiet,

@@ -38,7 +38,7 @@ pub(crate) use coordination::{Lock, Publish, Subscribe, Watch};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global, KeyFormat};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, RedisOptions};
-pub(crate) use placement::Doubt;
+pub(crate) use placement::{Doubt, options_in_values};
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
 pub(crate) use usage::{Usage, Use};
@@ -55,12 +55,9 @@ pub(crate) struct Cli {
     /// The full name of the subcommand, such as `backup list`.
     #[arg(skip)]
     pub(crate) name: String,
-    /// The warnings about options that lose their effect because of their place.
+    /// The options that lose their effect because of their place.
     #[arg(skip)]
     pub(crate) doubts: Vec<Doubt>,
-    /// Whether `--url` precedes `--profile`. clap accepts both if the subcommand is between them.
-    #[arg(skip)]
-    pub(crate) is_url_first: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -101,11 +98,12 @@ impl Cli {
         let words = if parser.is_no_binary_name_set() { words } else { &words[1..] };
         let mut doubts = placement::overridden_options(&names, words)?;
 
-        doubts.extend(match &cli.command {
+        let taken_as_data = match &cli.command {
             Command::Redis(redis) => placement::options_in_redis_command(redis, words),
             _ => placement::options_in_values(&parser, &names, words),
-        });
-        Ok(Cli { name: names.join(" "), doubts, is_url_first: placement::is_url_first(words), ..cli })
+        };
+        doubts.extend(taken_as_data.into_iter().map(Doubt::new));
+        Ok(Cli { name: names.join(" "), doubts, ..cli })
     }
 }
 
@@ -129,8 +127,8 @@ Examples:
     /// Set one or more keys atomically
     ///
     /// Either all pairs are written or none are. Ambiguous arguments are rejected: a comma that could be part of a
-    /// value, as in url=http://h/?a=1,b=2 or addr='1 Main St, apt=2', and a Windows path such as C:\temp. Use -f to
-    /// pass such a pair literally. To start a key with a space after a comma, write \x20.
+    /// value, as in url=http://h/?a=1,b=2 or addr='1 Main St, apt=2', and a backslash other than in \, and \=. Use -f
+    /// to pass such a pair literally, or --escapes to decode sequences such as \n.
     ///
     /// Files may be UTF-8 or UTF-16, with Unix or Windows line endings. CSV cells may be separated by `,` `;` or TAB.
     #[command(
@@ -214,7 +212,7 @@ Examples:
     #[command(
         override_usage = "kvcli append [OPTIONS] KEY VALUE|-\n       kvcli append [OPTIONS] -k KEY --value VALUE",
         after_help = r"Examples:
-  kvcli append log 'started\n'
+  kvcli append log 'started\n' --escapes
   date | kvcli append log -
   kvcli append -k log --value 'literal text, without escapes'"
     )]

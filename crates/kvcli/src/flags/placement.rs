@@ -8,36 +8,32 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
 
 use super::{Cli, Format, Redis};
 
-/// The global options that select the data that a command changes.
-const SELECTING: [&str; 4] = ["url", "profile", "db", "tx"];
+/// The global options that select the data that a command uses.
+const SELECTING: [&str; 5] = ["url", "profile", "db", "tx", "key-format"];
 
-/// A warning about an option that does not have its usual effect.
+/// An option that does not have its usual effect.
 #[derive(Clone, Debug)]
 pub(crate) struct Doubt {
-    pub(crate) warning: String,
-    /// Whether the command may write something else than the user has intended. Only such a doubt leads to a question.
-    pub(crate) affects_writes: bool,
+    pub(crate) message: String,
+    /// Whether the command does what was meant anyway, so that a warning is enough.
+    pub(crate) is_harmless: bool,
 }
 
 impl Doubt {
-    pub(crate) fn harmless(warning: impl Into<String>) -> Doubt {
-        Doubt { warning: warning.into(), affects_writes: false }
-    }
-
-    pub(crate) fn about_writes(warning: impl Into<String>) -> Doubt {
-        Doubt { warning: warning.into(), affects_writes: true }
+    pub(crate) fn new(message: impl Into<String>) -> Doubt {
+        Doubt { message: message.into(), is_harmless: false }
     }
 }
-
-/// Options that the warnings about misplaced options omit. Scripts for earlier releases pass these words as data, and a warning
-/// can lead to a question.
-const UNREPORTED_OPTIONS: [&str; 4] = ["all-members", "key-format", "mark-end", "stdin-as"];
 
 /// Lets keys and prefixes start with a dash if the line has `--key-format`. On other lines, such a word more likely follows an
 /// empty variable, as in `--prefix $EMPTY --yes`.
 pub(super) fn allow_dashes_in_keys(parser: Command, words: &[OsString]) -> Command {
+    if has_key_format(words) { with_dashes_in_keys(parser) } else { parser }
+}
+
+fn has_key_format(words: &[OsString]) -> bool {
     let mut options = words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str()?.split('=').next());
-    if options.any(|name| name == "--key-format") { with_dashes_in_keys(parser) } else { parser }
+    options.any(|name| name == "--key-format")
 }
 
 fn with_dashes_in_keys(command: Command) -> Command {
@@ -56,7 +52,7 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 }
 
 /// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
-/// Returns a warning for each overridden option. `words` excludes the program's name.
+/// Returns a doubt for each overridden option. `words` excludes the program's name.
 pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<Doubt>, clap::Error> {
     // Parsing again takes a fifth of a short command's time, so it is skipped unless both sides can have an option.
     let is_option = |word: &&OsString| word.as_encoded_bytes().starts_with(b"-");
@@ -78,22 +74,16 @@ pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<V
 
     let has_two_values = |option: &&Arg| values(option.get_id().as_str()).windows(2).any(|pair| pair[0] != pair[1]);
     let repeated = options.iter().filter(has_two_values).filter_map(Arg::get_long);
-    let mut warnings: Vec<Doubt> = repeated
+    let mut doubts: Vec<Doubt> = repeated
         .map(|name| Doubt {
-            warning: format!("--{name} has different values, and only the last applies; omit the others"),
-            affects_writes: SELECTING.contains(&name),
+            message: format!("--{name} has different values, and only the last applies; omit the others"),
+            is_harmless: !SELECTING.contains(&name),
         })
         .collect();
     if !values("json").is_empty() && values("output").iter().any(|format| format != "json") {
-        warnings.push(Doubt::harmless("--output is ignored, because --json takes precedence; omit one of them"));
+        doubts.push(Doubt::new("--output is ignored, because --json takes precedence; omit one of them"));
     }
-    Ok(warnings)
-}
-
-/// Returns whether `--url` is given, and precedes any `--profile`.
-pub(super) fn is_url_first(words: &[OsString]) -> bool {
-    let mut names = words.iter().filter_map(|word| word.to_str()?.split('=').next());
-    names.find(|name| matches!(*name, "--url" | "--profile")) == Some("--url")
+    Ok(doubts)
 }
 
 /// Gives each subcommand its own copy of the options, so that clap does not merge their values.
@@ -101,35 +91,45 @@ fn with_own_copies(command: Command, options: &[Arg]) -> Command {
     command.mut_subcommands(|subcommand| with_own_copies(subcommand.args(options), options))
 }
 
-/// Returns a warning for each of kvcli's options that becomes an argument of the Redis command. `words` is the whole line.
-pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec<Doubt> {
-    let is_literal = words[..words.len() - redis.words.len()].last().is_some_and(|word| word == "--");
-    let arguments = redis.words.iter().filter_map(|word| word.to_str());
-    let candidates: Vec<&str> =
-        arguments.filter(|word| word.starts_with('-') && word.parse::<f64>().is_err()).collect();
-    if is_literal || candidates.is_empty() {
+/// Returns a doubt for each argument of the Redis command that looks like an option. `words` is the whole line.
+pub(super) fn options_in_redis_command(redis: &Redis, words: &[OsString]) -> Vec<String> {
+    if words[..words.len() - redis.words.len()].last().is_some_and(|word| word == "--") {
         return Vec::new();
     }
 
-    let mut program = Cli::command();
-    program.build();
-    let options = candidates.into_iter().filter(|word| *word == "--" || is_format(word) || has_option(&program, word));
-    let warning = |word| {
+    let arguments = redis.words.iter().filter_map(|word| word.to_str());
+    let doubt = |word: &str| {
         format!(
-            "`{word}` follows the Redis command, so it is sent as data; put kvcli's options before the command, or write \
-             `kvcli redis -- COMMAND` to send it without this warning"
+            "`{}` looks like an option, but follows the Redis command, which takes it as data; for data, write `kvcli redis -- \
+             COMMAND ...`; for an option, put it before the command, if `kvcli redis --help` lists it",
+            word.escape_debug()
         )
     };
-    options.map(warning).map(Doubt::about_writes).collect()
+    arguments.filter(|word| looks_like_an_option(word)).map(doubt).collect()
 }
 
-/// Returns a warning for each option that the preceding option takes as its value, as in `--value $EMPTY --dry-run`.
+/// Accepts `--`, `--name`, `--name=VALUE`, `-n` and `-ojson`, but not `-inf` or a Lua comment with spaces.
+fn looks_like_an_option(word: &str) -> bool {
+    let name = word.split_once('=').map_or(word, |(name, _)| name);
+    match name.as_bytes() {
+        [b'-', b'-', rest @ ..] => {
+            !rest.starts_with(b"-") && rest.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'-')
+        }
+        [b'-', letter] => letter.is_ascii_alphabetic(),
+        _ => word.strip_prefix("-o").is_some_and(|format| Format::from_str(format, false).is_ok()),
+    }
+}
+
+/// Returns a doubt for each option that the preceding option takes as its value, as in `--value $EMPTY --dry-run`.
 /// `parser` must have parsed `words`.
-pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsString]) -> Vec<Doubt> {
+pub(crate) fn options_in_values(parser: &Command, names: &[&str], words: &[OsString]) -> Vec<String> {
     let command = names.iter().fold(parser, |command, name| command.find_subcommand(name).unwrap_or(command));
     let find = |word: &OsString| command.get_arguments().find(|option| is_named(option, &word.to_string_lossy()));
 
-    let mut warnings = Vec::new();
+    // `--key-format` says that the line passes on an arbitrary key.
+    let takes_any_key = has_key_format(words);
+
+    let mut doubts = Vec::new();
     let mut words = words.iter();
     while let Some(word) = words.next().filter(|word| *word != "--") {
         let Some(option) = find(word).filter(|option| option.is_allow_hyphen_values_set()) else { continue };
@@ -137,28 +137,18 @@ pub(super) fn options_in_values(parser: &Command, names: &[&str], words: &[OsStr
             continue;
         }
 
-        let value = words.next().filter(|value| value.as_encoded_bytes().starts_with(b"--"));
-        let value = value.filter(|value| find(value).is_some_and(is_reported));
-        if let (Some(value), Some(name)) = (value, option.get_long()) {
+        if let Some(value) = words.next().filter(|value| find(value).is_some())
+            && let Some(name) = option.get_long()
+            && !(takes_any_key && matches!(name, "after" | "key" | "prefix" | "to"))
+        {
             let value = value.to_string_lossy().escape_debug().to_string();
-            let warning = format!(
-                "`{value}` is the value of --{name}, and not an option; if you mean that, write --{name}={value}"
-            );
-            // A user who has meant `--yes` as an option wants no question either.
-            warnings.push(Doubt { warning, affects_writes: value != "--yes" });
+            doubts.push(format!(
+                "`{value}` looks like an option, but is the value of --{name}; for that value, write --{name}={value}; for \
+                 an empty value, write --{name}="
+            ));
         }
     }
-    warnings
-}
-
-/// Returns whether `word` names an option of the command or of any of its subcommands.
-fn has_option(command: &Command, word: &str) -> bool {
-    command.get_arguments().any(|option| is_named(option, word) && is_reported(option))
-        || command.get_subcommands().any(|subcommand| has_option(subcommand, word))
-}
-
-fn is_reported(option: &Arg) -> bool {
-    option.get_long().is_none_or(|name| !UNREPORTED_OPTIONS.contains(&name))
+    doubts
 }
 
 /// Returns whether `word` is the option, optionally with `=VALUE`.
@@ -166,9 +156,4 @@ fn is_named(option: &Arg, word: &str) -> bool {
     let name = word.split_once('=').map_or(word, |(name, _)| name);
     let is_long = option.get_long().is_some_and(|long| name.strip_prefix("--") == Some(long));
     is_long || option.get_short().is_some_and(|short| name == format!("-{short}"))
-}
-
-/// Returns whether `word` is `-o` with an attached format, such as `-ojson`.
-fn is_format(word: &str) -> bool {
-    word.strip_prefix("-o").is_some_and(|format| Format::from_str(format, false).is_ok())
 }

@@ -37,6 +37,7 @@ pub(crate) struct Expire {
 #[derive(Debug, Args)]
 #[command(
     mut_arg("prefix", |prefix| prefix.conflicts_with("KEY")),
+    mut_arg("all", |all| all.conflicts_with("KEY")),
     after_help = "\
 Examples:
   kvcli persist session
@@ -52,13 +53,23 @@ pub(crate) struct Persist {
 
 #[derive(Debug, Args)]
 pub(crate) struct ManyKeys {
-    /// Change all keys that start with PREFIX; accepts backslash escapes. An empty PREFIX needs --yes
+    /// Change all keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "key-b64"])]
     pub(crate) prefix: Option<OsString>,
+
+    /// Change all keys in the database; needs --yes
+    #[arg(long, conflicts_with_all = ["prefix", "key", "key-b64"])]
+    all: bool,
 
     /// Print the keys that are selected, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+impl ManyKeys {
+    pub(crate) fn has_many(&self) -> bool {
+        self.all || self.prefix.is_some()
+    }
 }
 
 /// Compare the keys of two prefixes, or of a prefix and a file
@@ -68,24 +79,25 @@ pub(crate) struct ManyKeys {
 /// each partition.
 ///
 /// Each line has a sign and a name: - if only PREFIX has the key, + if only the other side has it, and ~ if the values
-/// differ. The exit code is 0 if there is no difference, and 1 otherwise. Two sides without keys are equal, unless a prefix
-/// contains * or names a file, such as a.env. The exit code is then 2.
+/// differ. The exit code is 0 if there is no difference, and 1 otherwise. It is 2 if a prefix without keys
+/// contains * or names a file, such as a.env, unless you pass --yes.
 ///
 /// FILE can be anything that `kvcli import` reads, except a CBOR export. Its keys are taken as the names after the prefix,
 /// as in a .env file, unless they all start with PREFIX. If some do, and PREFIX ends in a separator such as / or :, the
 /// others are ignored.
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "kvcli diff [OPTIONS] PREFIX OTHER_PREFIX\n       kvcli diff [OPTIONS] PREFIX -f FILE",
+    override_usage = "kvcli diff [OPTIONS] PREFIX OTHER_PREFIX\n       kvcli diff [OPTIONS] [PREFIX] -f FILE",
     after_help = "\
 Examples:
   kvcli diff staging/ prod/
   kvcli diff app/ -f .env
-  kvcli diff '' -f backup.ndjson             compare the whole database with an export"
+  kvcli diff -f backup.ndjson                compare the whole database with an export"
 )]
 pub(crate) struct Diff {
-    /// The first prefix; escapes: \, \= \\ \n \t \xHH
-    pub(crate) prefix: OsString,
+    /// The first prefix
+    #[arg(required_unless_present = "file")]
+    pub(crate) prefix: Option<OsString>,
 
     /// The second prefix
     #[arg(required_unless_present = "file", conflicts_with = "file")]

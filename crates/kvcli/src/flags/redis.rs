@@ -7,7 +7,7 @@ use clap::Args;
 /// Run a Redis command
 ///
 /// The command travels over HTTP. Everything after its name is sent literally, so put kvcli's options before it, as with
-/// redis-cli. kvcli warns of an option after the name, unless -- precedes the name. Commands that need a connection, such as
+/// redis-cli. An argument that looks like an option is rejected, unless -- precedes the name. Commands that need a connection, such as
 /// MULTI, are not available, and blocking commands return at once.
 ///
 /// In a pipe, a single string is printed unmodified, with a newline unless you pass -o raw. An array has one line for

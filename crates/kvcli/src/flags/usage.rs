@@ -13,11 +13,11 @@ pub(crate) enum Use {
     Refused,
     /// The command fails as soon as it connects in a transaction. The text names the operation in the error.
     NoTx(&'static str),
-    /// The setting has no meaning for the command. A flag is reported, and an inherited setting is meant for other commands.
+    /// The setting has no meaning for the command. A flag causes a warning, and an inherited setting is meant for other commands.
     Unused,
-    /// The command acts outside the database or the transaction, so an inherited setting is reported like a flag.
+    /// The command acts outside the database or the transaction, so a flag or an inherited setting causes a doubt.
     Escaped,
-    /// The command applies or refuses the flag, but ignores an inherited setting, which is reported.
+    /// The command applies or refuses the flag, but ignores an inherited setting, which causes a doubt.
     FlagOnly,
 }
 
@@ -31,8 +31,6 @@ pub(crate) struct Usage {
     pub(crate) read: Use,
     /// The use of `--output` and `--json`.
     pub(crate) format: Use,
-    /// Whether the command can change data.
-    pub(crate) changes_data: bool,
 }
 
 impl Command {
@@ -45,108 +43,98 @@ impl Command {
         let no_tx_at = |rev: Option<u64>| no_tx_if(rev.is_some(), "reading an old version");
 
         // The columns are --url and --profile, --db, --tx, --read, and the output format.
-        let ([server, db, tx, read, format], changes_data) = match self {
-            Command::Get(get) => ([Used, Used, no_tx_at(get.rev), Used, Used], false),
-            Command::Members(members) => ([Used, Used, no_tx_at(members.rev), Used, Used], false),
-            Command::Exists(_) | Command::Head(_) | Command::Ttl(_) | Command::Shell => ([Used; 5], false),
-            Command::List(list) => ([Used, Used, Used, Used, used_if(!list.null)], false),
-            Command::History(_) => ([Used, Used, NoTx("listing versions"), Used, Used], false),
-            Command::Diff(_) => ([Used, Used, Refused, Used, Used], false),
+        let [server, db, tx, read, format] = match self {
+            Command::Get(get) => [Used, Used, no_tx_at(get.rev), Used, Used],
+            Command::Members(members) => [Used, Used, no_tx_at(members.rev), Used, Used],
+            Command::Exists(_) | Command::Head(_) | Command::Ttl(_) | Command::Shell => [Used; 5],
+            Command::List(list) => [Used, Used, Used, Used, used_if(!list.null)],
+            Command::History(_) => [Used, Used, NoTx("listing versions"), Used, Used],
+            Command::Diff(_) => [Used, Used, Refused, Used, Used],
 
-            Command::Set(set) => ([Used, Used, Used, Unused, Used], !set.dry_run),
             Command::Delete(delete) => {
                 let tx = no_tx_if(delete.all || delete.prefix.is_some(), "deleting by prefix");
-                ([Used, Used, tx, used_if(delete.dry_run), Used], !delete.dry_run)
+                [Used, Used, tx, used_if(delete.dry_run), Used]
             }
             Command::Expire(super::Expire { many, .. }) | Command::Persist(super::Persist { many, .. }) => {
-                let has_prefix = many.prefix.is_some();
-                (
-                    [Used, Used, no_tx_if(has_prefix, "--prefix"), used_if(has_prefix || many.dry_run), Used],
-                    !many.dry_run,
-                )
+                let has_many = many.has_many();
+                [Used, Used, no_tx_if(has_many, "--prefix"), used_if(has_many || many.dry_run), Used]
             }
-            Command::Copy(copy) if copy.prefix => ([Used, Used, NoTx("--prefix"), Used, Used], !copy.dry_run),
+            Command::Copy(copy) if copy.has_many() => [Used, Used, NoTx("--prefix"), Used, Used],
             Command::Copy(_) | Command::Rename(_) | Command::Incr(_) | Command::Append(_) => {
-                ([Used, Used, Used, Unused, Used], true)
+                [Used, Used, Used, Unused, Used]
             }
-            Command::Add(_) | Command::Remove(_) => ([Used, Used, Used, Unused, Used], true),
-            Command::Pop(pop) => {
-                ([Used, Used, no_tx_if(pop.wait.is_some(), "waiting for an element"), Unused, Used], true)
-            }
+            Command::Set(_) | Command::Add(_) | Command::Remove(_) => [Used, Used, Used, Unused, Used],
+            Command::Pop(pop) => [Used, Used, no_tx_if(pop.wait.is_some(), "waiting for an element"), Unused, Used],
             // A commit could fail after the temporary file with the user's text has been deleted.
-            Command::Edit(_) => ([Used, Used, NoTx("`edit`"), Used, Used], true),
+            Command::Edit(_) => [Used, Used, NoTx("`edit`"), Used, Used],
             Command::Redis(redis) if redis.words[0].eq_ignore_ascii_case("flushall") => {
-                ([Used, Escaped, NoTx("a Redis command"), Unused, Used], true)
+                [Used, Escaped, NoTx("a Redis command"), Unused, Used]
             }
-            Command::Redis(_) => ([Used, Used, NoTx("a Redis command"), Unused, Used], true),
-            Command::Rollback(_) => ([Used, Used, NoTx("a rollback"), Unused, Used], true),
-            Command::Txn(_) => ([Used, Used, NoTx("a script"), Unused, Used], true),
+            Command::Redis(_) => [Used, Used, NoTx("a Redis command"), Unused, Used],
+            Command::Rollback(_) => [Used, Used, NoTx("a rollback"), Unused, Used],
+            Command::Txn(_) => [Used, Used, NoTx("a script"), Unused, Used],
 
             // A loop that repeats a transaction still has the previous one in KVD_TX.
-            Command::Tx { command: Tx::Begin { .. } } => ([Used, Used, Unused, Unused, Used], false),
-            Command::Tx { command: Tx::Commit } => ([Used, Unused, Used, Unused, Used], true),
-            Command::Tx { command: Tx::Rollback } => ([Used, Unused, Used, Unused, Unused], false),
+            Command::Tx { command: Tx::Begin { .. } } => [Used, Used, Unused, Unused, Used],
+            Command::Tx { command: Tx::Commit } => [Used, Unused, Used, Unused, Used],
+            Command::Tx { command: Tx::Rollback } => [Used, Unused, Used, Unused, Unused],
 
             Command::Watch(watch) => {
-                ([Used, Used, NoTx("a watch"), Unused, used_if(watch.prefix_and_command().1.is_empty())], false)
+                [Used, Used, NoTx("a watch"), Unused, used_if(watch.prefix_and_command().1.is_empty())]
             }
-            Command::Lock(_) => ([Used, Used, NoTx("a lock"), Unused, Unused], true),
+            Command::Lock(_) => [Used, Used, NoTx("a lock"), Unused, Unused],
             // All databases share the channels.
-            Command::Subscribe(_) => ([Used, Unused, NoTx("a subscription"), Unused, Used], false),
-            Command::Publish(_) => ([Used, Unused, NoTx("a Redis command"), Unused, Used], true),
+            Command::Subscribe(_) => [Used, Unused, NoTx("a subscription"), Unused, Used],
+            Command::Publish(_) => [Used, Unused, NoTx("a Redis command"), Unused, Used],
 
             Command::Export(export) => {
                 let is_env = format == Format::Env && export.format != ExportFormat::Resp;
-                ([Used, Used, Refused, Used, used_if(is_env || export.format == ExportFormat::Ndjson)], false)
+                [Used, Used, Refused, Used, used_if(is_env || export.format == ExportFormat::Ndjson)]
             }
-            Command::Import(import) => ([Used, Used, Refused, Unused, Used], !import.dry_run),
+            Command::Import(_) => [Used, Used, Refused, Unused, Used],
             Command::Backup(backup) => match &backup.command {
-                BackupCommand::Create { .. } => ([Used, FlagOnly, NoTx("a backup or restore"), Used, Used], false),
-                BackupCommand::List { .. } | BackupCommand::Verify { .. } => {
-                    ([Unused, Refused, Unused, Unused, Used], false)
+                BackupCommand::Create { .. } => [Used, Refused, NoTx("a backup or restore"), Used, Used],
+                BackupCommand::List { .. } | BackupCommand::Verify { .. } | BackupCommand::Prune(_) => {
+                    [Unused, Refused, Unused, Unused, Used]
                 }
-                BackupCommand::Prune(prune) => ([Unused, Refused, Unused, Unused, Used], !prune.dry_run),
                 BackupCommand::Restore(restore) => {
                     let db = if restore.prefix.is_some() { Used } else { FlagOnly };
-                    ([Used, db, NoTx("a backup or restore"), Unused, Used], true)
+                    [Used, db, NoTx("a backup or restore"), Unused, Used]
                 }
             },
             Command::Mirror(mirror) => match &mirror.command {
-                MirrorCommand::Check { .. } | MirrorCommand::Status { .. } => {
-                    ([Refused, Refused, Unused, Refused, Used], false)
-                }
-                MirrorCommand::Verify { repair: false, .. } => ([Refused, FlagOnly, Unused, Refused, Used], false),
-                MirrorCommand::Verify { repair: true, .. } => ([Refused, FlagOnly, Escaped, Refused, Used], true),
-                MirrorCommand::Run { .. } | MirrorCommand::Cutover(_) => {
-                    ([Refused, FlagOnly, Escaped, Refused, Unused], true)
-                }
+                MirrorCommand::Check { .. }
+                | MirrorCommand::Status { .. }
+                | MirrorCommand::Verify { repair: false, .. } => [Refused, Refused, Unused, Refused, Used],
+                MirrorCommand::Verify { repair: true, .. } => [Refused, FlagOnly, Escaped, Refused, Used],
+                MirrorCommand::Run { .. } | MirrorCommand::Cutover(_) => [Refused, FlagOnly, Escaped, Refused, Unused],
             },
 
-            Command::Top(top) if top.largest || top.prefixes => ([Used; 5], false),
-            Command::Slow(slow) if slow.reset => ([Used, Escaped, Escaped, Unused, Unused], true),
+            Command::Top(top) if top.largest || top.prefixes => [Used; 5],
+            Command::Slow(slow) if slow.reset => [Used, Escaped, Escaped, Unused, Unused],
             Command::Top(_) | Command::Slow(_) | Command::Stats(_) | Command::Status { .. } => {
-                ([Used, Unused, Unused, Unused, Used], false)
+                [Used, Unused, Unused, Unused, Used]
             }
             Command::Ping | Command::Info | Command::Whoami | Command::Access { change: None } => {
-                ([Used, Unused, Unused, Unused, Used], false)
+                [Used, Unused, Unused, Unused, Used]
             }
-            Command::Access { change: Some(_) } => ([Used, Escaped, Escaped, Unused, Used], true),
+            Command::Access { change: Some(_) } => [Used, Escaped, Escaped, Unused, Used],
             Command::Clients(clients) => match clients.action {
-                Some(ClientsAction::List) | None => ([Used, Unused, Unused, Unused, Used], false),
-                Some(ClientsAction::Close { .. }) => ([Used, Unused, Escaped, Unused, Unused], true),
+                Some(ClientsAction::List) | None => [Used, Unused, Unused, Unused, Used],
+                Some(ClientsAction::Close { .. }) => [Used, Unused, Escaped, Unused, Unused],
             },
             Command::Config(config) => match config.action {
-                ConfigAction::Get { .. } => ([Used, Unused, Refused, Unused, Used], false),
-                ConfigAction::Set { .. } => ([Used, Unused, Refused, Unused, Unused], true),
+                ConfigAction::Get { .. } => [Used, Unused, Refused, Unused, Used],
+                ConfigAction::Set { .. } => [Used, Unused, Refused, Unused, Unused],
             },
-            Command::Member { .. } => ([Used, Unused, Escaped, Unused, Unused], true),
-            Command::Snapshot => ([Used, Unused, Unused, Unused, Unused], false),
-            Command::Login(_) => ([Unused, FlagOnly, Unused, Unused, Unused], false),
-            Command::Completions { .. } | Command::Man { .. } => ([Unused; 5], false),
+            Command::Member { .. } => [Used, Unused, Escaped, Unused, Unused],
+            Command::Snapshot => [Used, Unused, Unused, Unused, Unused],
+            Command::Login(_) => [Unused, Used, Unused, Unused, Unused],
+            Command::Completions { .. } | Command::Man { .. } => [Unused; 5],
         };
 
         // `login` has its own argument for the URL, and saves it in the profile.
         let profile = if matches!(self, Command::Login(_)) { Used } else { server };
-        Usage { url: server, profile, db, tx, read, format, changes_data }
+        Usage { url: server, profile, db, tx, read, format }
     }
 }

@@ -1,9 +1,9 @@
 //! Recognizes commas that separate two keys or pairs, but were probably meant as part of one key or value.
 //!
-//! [`syntax`] rejects some such arguments. Scripts may rely on the remaining ones, so they cause only a warning.
-//! The rules apply to the text as it was typed, and the warnings omit values, which may be secrets.
+//! [`syntax`] rejects the plainest cases. The rules here also match some intended lists, so `--yes` overrules them.
+//! They apply to the text as it was typed, and the messages omit values, which may be secrets.
 
-use super::name;
+use super::{name, shell_quote};
 use crate::syntax::{self, SyntaxError};
 
 /// Characters that are common in queries, connection strings, headers and sentences, but rare in keys.
@@ -13,17 +13,18 @@ const RARE_IN_KEYS: &[u8] = b"?&;()<>!'\" \t\n";
 const ADDRESS_PUNCTUATION: &[u8] = b":/@#%";
 
 /// The options that follow the address in the connection strings of Redis clients for .NET.
-const CONNECTION_OPTIONS: [&str; 6] =
-    ["abortConnect", "allowAdmin", "connectTimeout", "defaultDatabase", "password", "ssl"];
+const CONNECTION_OPTIONS: &str = "abortConnect allowAdmin asyncTimeout channelPrefix connectRetry connectTimeout \
+    defaultDatabase keepAlive password serviceName ssl sslHost syncTimeout user";
 
-/// Returns a warning if a pair in a list such as `a=1,b=2` looks like the rest of the preceding value.
+/// Returns a doubt if a pair in a list such as `a=1,b=2` looks like the rest of the preceding value.
 pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, SyntaxError> {
     let pairs = syntax::typed_pairs(argument)?;
 
     let doubtful = pairs.array_windows().find(|[(key, value), (next_key, next_value)]| {
         // The keys of one list usually have a common style, so only new punctuation counts.
         let introduces = |set: &[u8]| next_key.iter().any(|byte| set.contains(byte) && !pairs[0].0.contains(byte));
-        let is_connection_option = CONNECTION_OPTIONS.iter().any(|name| next_key.eq_ignore_ascii_case(name.as_bytes()));
+        let is_connection_option =
+            CONNECTION_OPTIONS.split(' ').any(|name| next_key.eq_ignore_ascii_case(name.as_bytes()));
         let is_option = next_key.starts_with(b"-") && !key.starts_with(b"-");
         let is_base64_padding = *next_value == b"=" || next_value.is_empty() && value.ends_with(b"=");
 
@@ -37,15 +38,15 @@ pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, Synta
 
     Ok(doubtful.map(|[(key, _), (next_key, _)]| {
         format!(
-            "a comma starts a new pair, so `{}` is a separate key and not part of the value of `{}`; to keep commas in a value, \
-             or to avoid this warning, pass each pair as -f KEY=VALUE",
+            "a comma starts a new pair, so `{}` is a separate key, but it looks like a part of the value of `{}`; for one value, \
+             write -f KEY=VALUE, which keeps commas; for separate keys, pass each pair with its own -f",
             name(next_key),
             name(key)
         )
     }))
 }
 
-/// Returns a warning if a key in a list such as `a,b` looks like the rest of the preceding key.
+/// Returns a doubt if a key in a list such as `a,b` looks like the rest of the preceding key.
 pub(super) fn doubt_about_keys(argument: &[u8]) -> Result<Option<String>, SyntaxError> {
     let keys = syntax::pieces(argument)?;
 
@@ -63,10 +64,13 @@ pub(super) fn doubt_about_keys(argument: &[u8]) -> Result<Option<String>, Syntax
 
     Ok(doubtful.map(|[key, next]| {
         format!(
-            "a comma starts a new key, so `{}` and `{}` are separate keys; to keep commas in a key, or to avoid this warning, \
-             pass each key as -k KEY",
+            "a comma starts a new key, so `{}` and `{}` are separate keys, but they look like one; for one key, write -k {}; \
+             for separate keys, write -k {} -k {}",
             name(key),
-            name(next)
+            name(next),
+            shell_quote(argument),
+            shell_quote(key),
+            shell_quote(next)
         )
     }))
 }
@@ -96,12 +100,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    #[test]
-    fn a_connection_option_after_an_address_is_doubtful() {
-        assert!(doubt_about_pairs(b"redis=localhost:6379,password=x,ssl=true").unwrap().is_some());
-        assert!(doubt_about_pairs(b"user=ada,password=x").unwrap().is_none());
-    }
 
     proptest! {
         #[test]

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvd_client::{Key, ListOptions};
 use kvd_types::text::lines;
 
+use super::arguments::empty_prefix;
 use super::{Files, base64, commas, key, key_format, name};
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::{Exit, Failure};
@@ -22,7 +23,7 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
 
     if let Some(path) = &arguments.keys_from {
         let path = path.as_os_str().as_bytes();
-        keys.extend(match files.key_format {
+        keys.extend(match files.notation.key_format {
             Some(format @ (KeyFormat::Escaped | KeyFormat::Base64)) => encoded(path, format, arguments.null, files)?,
             _ if arguments.null => ended_by_nul(&files.read(path)?)?,
             _ => of_lines(path, files.text(path)?.as_bytes())?,
@@ -58,25 +59,28 @@ pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
     }
 }
 
-/// Returns the source and the destination of `copy --prefix`. Either may be empty.
-pub(crate) fn two_prefixes(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
+/// Returns the source and the destination of `copy --prefix` or `copy --all`. The destination may be empty.
+pub(crate) fn two_prefixes(words: &[Word], is_all: bool) -> Result<[Key<'static>; 2], Failure> {
     let literal =
         |word: &Word| Word { form: if word.text.is_empty() { ArgKind::Key } else { word.form }, ..word.clone() };
-    let words: Vec<Word> = words.iter().map(literal).collect();
+    let mut prefixes = of_words(&words.iter().map(literal).collect::<Vec<_>>())?;
+    if is_all {
+        prefixes.insert(0, Key::empty());
+    }
 
-    match <[Key<'static>; 2]>::try_from(of_words(&words)?) {
+    match <[Key<'static>; 2]>::try_from(prefixes) {
+        Ok([from, _]) if from.is_empty() && !is_all => {
+            Err(empty_prefix().hint("to copy every key, use `kvcli copy --all NEW_PREFIX`"))
+        }
         Ok([from, to]) if from != to => Ok([from, to]),
-        _ => Err(Failure::usage("expected two different prefixes").hint("use kvcli copy --prefix PREFIX NEW_PREFIX")),
+        _ => Err(Failure::usage("expected two different prefixes")
+            .hint("use `kvcli copy --prefix PREFIX NEW_PREFIX`, or `kvcli copy --all NEW_PREFIX`")),
     }
 }
 
 /// Parses a prefix argument. A missing argument yields the empty prefix, which matches every key.
 pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
-    match argument {
-        None => Ok(Vec::new()),
-        Some(argument) if argument.is_empty() => Ok(Vec::new()),
-        Some(argument) => Ok(syntax::key(argument.as_bytes())?),
-    }
+    Ok(argument.map_or(Ok(Vec::new()), |argument| syntax::key(argument.as_bytes()))?)
 }
 
 /// Parses the value of `--delimiter`.
@@ -110,10 +114,9 @@ pub(crate) fn list(arguments: &List, key_format: Option<KeyFormat>) -> Result<Li
     Ok(ListRange { options, after, limit: arguments.limit, has_key_format: key_format.is_some() })
 }
 
-/// Parses the value of `--after`, which is a key as `list` prints it or as other commands take it.
+/// Parses the value of `--after`, in which a comma needs no escape.
 fn listed_key(argument: &OsStr) -> Result<Key<'static>, Failure> {
-    let text = argument.as_bytes();
-    let bytes = unescape(text, EscapeStyle::Tsv).or_else(|_| unescape(text, EscapeStyle::Argument));
+    let bytes = unescape(argument.as_bytes(), EscapeStyle::Argument);
     key(bytes.map_err(|error| Failure::usage(format!("--after: {error}")))?)
 }
 
@@ -236,7 +239,6 @@ mod tests {
     fn prefix_accepts_escapes_but_not_commas() {
         let prefix = |text: &str| prefix(Some(OsStr::new(text)));
         assert_eq!(prefix(r"user\,").unwrap(), b"user,");
-        assert_eq!(prefix("").unwrap(), b"");
         assert_eq!(prefix("a,b").unwrap_err().exit, Exit::Usage);
     }
 }

@@ -23,13 +23,6 @@ fn key_and_values(words: &[Word], files: &mut Files, usage: &str) -> Result<(Key
     for word in &rest {
         values.push(Bytes::from(value(word, files)?));
     }
-
-    let has_escape = |word: &&Word| word.form == ArgKind::KeyMembers && word.text.contains(&b'\\');
-    if rest.iter().any(has_escape) {
-        files
-            .notes
-            .push("note: backslash escapes changed a value; to keep its backslashes, pass it with --value".into());
-    }
     Ok((key, values))
 }
 

@@ -1,5 +1,6 @@
 //! Parses arguments, files and standard input into validated keys and pairs before any request is sent.
 
+mod arguments;
 mod commas;
 mod csv;
 mod detect;
@@ -39,10 +40,10 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kvd_client::Key;
 use kvd_types::text;
 
+pub(crate) use arguments::{Notation, prepare_arguments};
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{FileOptions, Record, Records, format_by_name};
-pub(crate) use key_format::apply_key_format;
 pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment, prefix_expiry};
@@ -57,20 +58,19 @@ pub(crate) use tally::{Destination, TalliedExport, Tally};
 pub(crate) use words::LineSplitter;
 
 use crate::exit::{Exit, Failure};
-use crate::flags::KeyFormat;
 use crate::syntax::SyntaxError;
 
 /// Reads the files named on a command line, and ensures that standard input is read at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     stdin: Stdin,
-    /// The format of the keys in a file of keys or in a script.
-    pub(crate) key_format: Option<KeyFormat>,
+    /// The notation of a file of keys or of a script.
+    pub(crate) notation: Notation,
     /// Notes for standard error about how the files were interpreted.
     pub(crate) notes: Vec<String>,
-    /// Warnings that are printed even with `--quiet`, and never lead to a question.
+    /// Warnings that are printed even with `--quiet`.
     pub(crate) warnings: Vec<String>,
-    /// Warnings about input that has probably been misread, for [`Output::doubt`](crate::render::Output::doubt).
+    /// Descriptions of input that has probably been misread, for [`Output::doubt`](crate::render::Output::doubt).
     pub(crate) doubts: Vec<String>,
     /// The counts for the latest file of key-value pairs.
     pub(crate) tally: Tally,

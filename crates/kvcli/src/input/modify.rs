@@ -43,11 +43,7 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
         ));
     };
 
-    let value = value(word, files)?;
-    if word.text.contains(&b'\\') && syntax::escapes_break_json(&word.text, &value) {
-        files.notes.push("note: backslash escapes made the value invalid JSON; use --value VALUE to keep them".into());
-    }
-    Ok((key, value))
+    Ok((key, value(word, files)?))
 }
 
 /// Returns the bytes that a value argument stands for.
@@ -57,10 +53,6 @@ pub(super) fn value(word: &Word, files: &mut Files) -> Result<Vec<u8>, Failure> 
         ArgKind::ValueB64 => base64(&word.text)?,
         ArgKind::ValueFile => files.read(&word.text)?,
         _ if word.text == b"-" => files.read(b"-")?,
-        _ if syntax::is_windows_path(&word.text) => {
-            let message = format!("`{}` looks like a Windows path, but a backslash starts an escape", name(&word.text));
-            return Err(Failure::usage(message).hint("use --value VALUE to keep backslashes"));
-        }
         _ => unescape(&word.text, Escapes::Argument).map_err(|reason| {
             Failure::usage(format!("`{}`: {reason}", name(&word.text))).hint("use --value VALUE to keep backslashes")
         })?,
@@ -79,7 +71,7 @@ pub(crate) fn expiry(words: &[Word]) -> Result<(Key<'static>, u64), Failure> {
 /// Returns the TTL of `expire --prefix`, in milliseconds.
 pub(crate) fn prefix_expiry(words: &[Word]) -> Result<u64, Failure> {
     let [word] = words else {
-        return Err(Failure::usage("expire --prefix takes one duration, and no key")
+        return Err(Failure::usage("expire with --prefix or --all takes one duration, and no key")
             .hint("use kvcli expire --prefix PREFIX 30s"));
     };
     duration(word)
@@ -166,11 +158,9 @@ mod tests {
             (vec![value("log"), (ArgKind::ValueFile, "/no/such/file")], Err("cannot read /no/such/file")),
             (
                 vec![value("log"), value(r"\q")],
-                Err(r"`\q`: unknown escape \q; expected one of \, \= \\ \n \t \xHH; write \\ for a literal backslash"),
-            ),
-            (
-                vec![value("log"), value(r"C:\temp")],
-                Err(r"`C:\temp` looks like a Windows path, but a backslash starts an escape"),
+                Err(
+                    r"`\q`: unknown escape \q; expected one of \, \= \\ \n \r \t \xHH; write \\ for a literal backslash",
+                ),
             ),
             (vec![value("log")], Err("expected one value to append, found none")),
             (vec![(ArgKind::Key, "log"), value("a"), value("b")], Err("expected one value to append, found several")),

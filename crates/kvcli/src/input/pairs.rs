@@ -143,26 +143,19 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
     pending_key.map_or(Ok(items), |key| Err(no_value(&key)))
 }
 
-/// Parses a list such as `a=1,b=2`, and adds a note for each value that is probably not what the user means.
+/// Parses a list such as `a=1,b=2`, and adds a doubt for each value that is probably not what the user means.
 fn of_list(argument: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
     let pairs = syntax::pairs(argument)?;
-    let typed_pairs = syntax::typed_pairs(argument)?;
     files.doubts.extend(commas::doubt_about_pairs(argument)?);
 
     let mut items = Vec::new();
-    for ((key, value), (_, typed)) in pairs.into_iter().zip(typed_pairs) {
+    for (key, value) in pairs {
         if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
-            let value = name(&value);
-            let path = shell_quote(path);
-            files.notes.push(format!(
-                "the value is the text `{value}`; to store the file's contents instead, use --value-file {path}"
-            ));
-        }
-        if syntax::escapes_break_json(typed, &value) {
-            files.notes.push(format!(
-                "note: backslash escapes made the value of `{}` invalid JSON; use -f KEY=VALUE, which keeps backslashes and \
-                 commas as they are",
-                escape(&key)
+            files.doubts.push(format!(
+                "the value `{}` is text, but looks like the name of a file; for the text, use -f KEY=VALUE; for the file's \
+                 contents, use -k KEY --value-file {}",
+                name(&value),
+                shell_quote(path)
             ));
         }
         items.push(item(key, value)?);

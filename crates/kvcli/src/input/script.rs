@@ -6,13 +6,13 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 
 use clap::error::ErrorKind;
-use clap::{Args, Parser};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser};
 use kvd_client::{Command, Condition, Revision, Txn};
 use kvd_types::{Check, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
 use super::{
-    Files, LineSplitter, MemberIncrement, append, expiry, increment, key, key_format, keys, member_increment, name,
-    new_members, one_key, pairs_of, removed_members,
+    Files, LineSplitter, MemberIncrement, Notation, append, expiry, increment, key, key_format, keys, member_increment,
+    name, new_members, one_key, pairs_of, removed_members,
 };
 use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::{Exit, Failure};
@@ -38,15 +38,18 @@ enum Line {
 }
 
 impl Line {
-    /// Decodes the line's keys, if the script is run with `--key-format`.
-    fn apply_key_format(&mut self, files: &mut Files) -> Result<(), Failure> {
-        let Some(format) = files.key_format else { return Ok(()) };
+    /// Checks and decodes the line's arguments, as [`super::prepare_arguments`] does for a command.
+    fn prepare(&mut self, files: &mut Files) -> Result<(), Failure> {
+        let notation = files.notation;
         let words = match self {
-            Line::Check(check) => return check.decode_key(format),
+            Line::Check(check) => return check.prepare(notation),
             Line::Else => return Ok(()),
             Line::Get(keys) | Line::Delete(keys) => &mut keys.words.0,
             Line::Set(pairs) => &mut pairs.words.0,
-            Line::Incr(incr) => &mut incr.words.0,
+            Line::Incr(incr) => {
+                notation.check_literal(incr.field.as_deref().or(incr.member.as_deref()))?;
+                &mut incr.words.0
+            }
             Line::Append(append) => &mut append.words.0,
             Line::Expire(expire) => &mut expire.words.0,
             Line::Persist(key) => &mut key.words.0,
@@ -54,10 +57,7 @@ impl Line {
             Line::Remove(remove) => &mut remove.words.0,
         };
 
-        key_format::decode_words(format, words)?;
-        if key_format::has_pairs(words) {
-            files.notes.push(format!("note: {}", key_format::PAIRS_WARNING));
-        }
+        files.doubts.extend(notation.apply(words)?);
         Ok(())
     }
 }
@@ -73,15 +73,20 @@ struct CheckWords {
 }
 
 impl CheckWords {
-    /// Replaces the key with the equivalent `-k KEY`.
-    fn decode_key(&mut self, format: flags::KeyFormat) -> Result<(), Failure> {
-        if self.key.is_none() && !self.words.is_empty() {
-            self.key = Some(self.words.remove(0));
+    /// Checks the backslashes. With `--key-format`, replaces the key with the equivalent `-k KEY`.
+    fn prepare(&mut self, notation: Notation) -> Result<(), Failure> {
+        if let Some(format) = notation.key_format {
+            let key = self.key.take().or_else(|| (!self.words.is_empty()).then(|| self.words.remove(0)));
+            self.key = key.map(|key| key_format::decode(format, key.as_bytes())).transpose()?.map(OsString::from_vec);
         }
-        if let Some(key) = &mut self.key {
-            *key = OsString::from_vec(key_format::decode(format, key.as_bytes())?);
+
+        let mut words = self.words.iter();
+        if self.key.is_none()
+            && let Some(key) = words.next()
+        {
+            notation.check_key(key.as_bytes())?;
         }
-        Ok(())
+        words.try_for_each(|word| notation.check_literal(Some(word)))
     }
 }
 
@@ -179,8 +184,11 @@ impl Script {
         let Some(first) = words.first() else { return Ok(self) };
         let first = name(first.as_bytes());
 
-        let mut line = Line::try_parse_from(words).map_err(|error| refused(&first, &error))?;
-        line.apply_key_format(files)?;
+        let mut parser = Line::command();
+        let line = parser.try_get_matches_from_mut(&words).and_then(|matches| Line::from_arg_matches(&matches));
+        let mut line = line.map_err(|error| refused(&first, &error))?;
+        files.doubts.extend(flags::options_in_values(&parser, &[&first], &words));
+        line.prepare(files)?;
 
         match line {
             Line::Check(_) if self.has_operations() || self.has_else => {
@@ -207,8 +215,8 @@ impl Script {
                 return Err(bad("`remove` does not accept --once in a script")
                     .hint("without --once, `remove` removes every element that has the value"));
             }
-            Line::Expire(flags::Expire { many, .. }) if many.dry_run || many.prefix.is_some() => {
-                return Err(bad("`expire` does not accept --prefix or --dry-run in a script")
+            Line::Expire(flags::Expire { many, .. }) if many.dry_run || many.has_many() => {
+                return Err(bad("`expire` does not accept --prefix, --all or --dry-run in a script")
                     .hint("run `kvcli expire` as a separate command"));
             }
             Line::Add(add) => {
@@ -325,7 +333,8 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Script, String> {
-        parse("f", text.as_bytes(), &mut Files::default()).map_err(|failure| {
+        let mut files = Files { notation: Notation { key_format: None, has_escapes: true }, ..Files::default() };
+        parse("f", text.as_bytes(), &mut files).map_err(|failure| {
             assert!(matches!(failure.exit, Exit::BadFile | Exit::Usage), "{failure:?}");
             failure.error.unwrap().to_string()
         })

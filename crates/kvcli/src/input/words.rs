@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use super::item::NOT_UTF8;
 use crate::exit::{Exit, Failure};
-use crate::syntax;
 
 /// Typographic quotes and their ASCII equivalents.
 const CURLY: [(char, &str); 8] = [
@@ -53,7 +52,7 @@ impl LineSplitter {
         check_quotes(&text)?;
         match shlex::bytes::split(&text) {
             Some(mut words) => {
-                check_paths(&text, &words)?;
+                check_backslashes(&text)?;
                 if words.len() > 1 && words[0] == b"kvcli" {
                     // Accept a leading `kvcli`, so that examples can be pasted.
                     words.remove(0);
@@ -99,26 +98,31 @@ fn check_line(line: &[u8]) -> Result<(), Failure> {
     Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{reason}")).hint(hint))
 }
 
-/// Rejects an unquoted Windows path, whose backslashes the splitter would remove.
-fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
-    // Split the line again with every backslash doubled, so that the resulting words keep their backslashes as typed.
-    // Inside single quotes, they stay doubled.
-    let doubled: Vec<u8> = line.iter().flat_map(|byte| vec![*byte; if *byte == b'\\' { 2 } else { 1 }]).collect();
-    let Some(as_typed) = shlex::bytes::split(&doubled).filter(|typed| typed.len() == words.len()) else {
-        return Ok(());
-    };
+/// Rejects an unquoted backslash before a character that needs no quoting. The splitter would remove it, although it is meant as
+/// data or as one of kvcli's escapes.
+fn check_backslashes(line: &[u8]) -> Result<(), Failure> {
+    // A line is UTF-8, so it cannot contain this byte.
+    const MARK: u8 = 0xff;
 
-    let value = |word: &[u8]| word.iter().position(|byte| *byte == b'=').map_or(0, |equals| equals + 1);
-    let is_path = |typed: &&Vec<u8>| syntax::is_windows_path(&typed[value(typed)..]);
-    let Some((_, path)) =
-        words.iter().zip(&as_typed).filter(|(word, typed)| word != typed).find(|(_, typed)| is_path(typed))
-    else {
-        return Ok(());
+    // Replace each such character with a mark. A mark that lacks its backslash after splitting was outside quotes.
+    let mut marked = line.to_vec();
+    let mut is_escaped = false;
+    for byte in &mut marked {
+        if is_escaped && (byte.is_ascii_alphanumeric() || b",=".contains(byte)) {
+            *byte = MARK;
+        }
+        is_escaped = *byte == b'\\' && !is_escaped;
+    }
+    let has_bare_mark = |word: Vec<u8>| {
+        word.split_inclusive(|byte| *byte == MARK)
+            .any(|part| part.ends_with(&[MARK]) && !part.ends_with(&[b'\\', MARK]))
     };
+    if !shlex::bytes::Shlex::new(&marked).any(has_bare_mark) {
+        return Ok(());
+    }
 
-    let path = String::from_utf8_lossy(path);
-    let error = anyhow::anyhow!("`{path}` looks like a Windows path, but unquoted backslashes are removed");
-    Err(Failure::new(Exit::BadFile, error).hint(format!("write: '{}'", path.replace('\\', r"\\"))))
+    let error = anyhow::anyhow!("a backslash outside quotes would be removed");
+    Err(Failure::new(Exit::BadFile, error).hint("put the word in single quotes"))
 }
 
 /// Rejects a word that starts with a curly quote, which would become part of a key. Curly quotes elsewhere are ordinary
@@ -191,17 +195,10 @@ mod tests {
         assert!(error_of("set a=1\rset b=2\r").starts_with("a line ends with CR alone"));
         assert!(LineSplitter::default().line(b"set a=caf\xe9").is_err());
 
-        for (script, hint) in [
-            (r"set path=C:\temp\new", r"write: 'path=C:\\temp\\new'"),
-            (r"append log \\host\share", r"write: '\\\\host\\share'"),
-        ] {
-            let error = error_of(script);
-            assert!(error.ends_with(hint), "{error}");
-            let advised = commands(&format!("set {}", error.split("write: ").nth(1).unwrap())).unwrap();
-            assert!(advised[0][1].ends_with(hint.trim_start_matches("write: '").trim_end_matches('\'')));
+        for script in [r"set path=C:\temp\new", r"append log \\host\share", r"set a=b\,c=d", r"get 'a' \x"] {
+            assert!(error_of(script).starts_with("a backslash outside quotes"), "{script}");
         }
-
-        for script in [r"set 'path=C:\temp'", r"set path=C:\\\\temp", r"set a=b\,c", r"get 'C:' \x"] {
+        for script in [r"set 'path=C:\temp'", r"set path=C:\\\\temp", r#"set "a=b\,c""#, r"get a\ b # \x"] {
             assert_eq!(commands(script).unwrap().len(), 1, "{script}");
         }
     }

@@ -32,7 +32,6 @@ pub(crate) use backups::{BackupRow, backup_table};
 use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
 pub(crate) use clients::{client_table, client_tsv};
-pub(crate) use doubt::Consequence;
 pub(crate) use initial::{initial_end, initial_key};
 pub(crate) use json::{document, item_without_value, items_without_values, json_field, key_with, serialized};
 pub(crate) use keys::{
@@ -52,7 +51,6 @@ pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv, preview};
 
 use crate::exit::Failure;
 use crate::flags::{Format, Global};
-use crate::input::Files;
 
 /// The output format, with `auto` resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,12 +150,6 @@ impl Output {
         self.out.flush()?;
         print_warning(message);
         Ok(())
-    }
-
-    /// Prints and clears the notes and warnings about how the input files were interpreted.
-    pub(crate) fn notes(&mut self, files: &mut Files) -> io::Result<()> {
-        files.notes.drain(..).try_for_each(|note| self.note(note))?;
-        files.warnings.drain(..).try_for_each(|warning| self.warn(warning))
     }
 
     /// Returns whether a progress bar may be drawn on standard error.

@@ -1,7 +1,5 @@
 //! The `members`, `add`, `remove` and `pop` commands, and `incr` for a member.
 
-use std::io::Write as _;
-
 use kvd_client::{
     Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, PopOptions, Revision, Ttl,
     ValueType,
@@ -9,7 +7,7 @@ use kvd_client::{
 use kvd_rest::body::{Format, Message};
 use kvd_types::LIST_ITEMS_MAX;
 
-use super::{Connection, ScalarResult, modify};
+use super::{Connection, ScalarResult, modify, read};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Add, Members, Pop};
@@ -164,12 +162,17 @@ pub(super) fn pop(
     match output.view {
         _ if popped.members.is_empty() => return modify::missing(output, key),
         View::Json => output.json(&popped.encode(Format::Json, false))?,
-        // As with `get`, a single raw value has no line break.
+        View::Human | View::Piped
+            if arguments.count == 1
+                && let Member::Value(value) = &popped.members[0] =>
+        {
+            return read::print_value(output, value);
+        }
         View::Raw
             if arguments.count == 1
                 && let Member::Value(value) | Member::Scored { value, .. } = &popped.members[0] =>
         {
-            output.out.write_all(value)?
+            return read::print_value(output, value);
         }
         _ => print(output, &popped.members)?,
     }

@@ -20,7 +20,7 @@ use crate::escape::{escape, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::flags::Diff;
 use crate::input::{self, FileOptions, Files, Partial, Record};
-use crate::render::{self, Consequence, Output, json_field};
+use crate::render::{self, Output, json_field};
 
 /// The most memory for the keys of a file, and what a key needs besides its name and its summary.
 const FILE_BYTES_MAX: usize = 1 << 30;
@@ -43,7 +43,7 @@ pub(super) fn diff(
     files: &mut Files,
     arguments: &Diff,
 ) -> Result<Exit, Failure> {
-    let prefix = input::prefix(Some(&arguments.prefix))?;
+    let prefix = input::prefix(arguments.prefix.as_deref())?;
     let other_prefix = input::prefix(arguments.other_prefix.as_deref())?;
     let connection = connect()?;
     let database = connection.require_one_database("a comparison")?.number();
@@ -53,8 +53,7 @@ pub(super) fn diff(
         Some(path) => {
             let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
             let file = ImportFile::open(path, form, None, &Partial::new(true), files)?;
-            output.notes(files)?;
-            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
+            output.check_input(files)?;
             of_file(file, &prefix, database, output)?
         }
         None => of_prefix(&client, &other_prefix)?,
@@ -67,6 +66,13 @@ pub(super) fn diff(
     let mut differences = 0;
     let mut left = first.next().transpose()?;
     let mut right = second.next().transpose()?;
+    if left.is_none() {
+        output.doubt(doubt_about_prefix(arguments.prefix.as_deref(), false))?;
+    }
+    if right.is_none() {
+        output.doubt(doubt_about_prefix(arguments.other_prefix.as_deref(), true))?;
+    }
+
     while left.is_some() || right.is_some() {
         let order = match (&left, &right) {
             (Some((left, _)), Some((right, _))) => left.cmp(right),
@@ -86,10 +92,6 @@ pub(super) fn diff(
     }
     progress.finish_and_clear();
 
-    if first_keys == 0 && second_keys == 0 {
-        reject_mistaken_prefixes(arguments)?;
-        output.warn("nothing was compared")?;
-    }
     if first_keys == 0 {
         output.note(selection::no_match(&prefix))?;
     }
@@ -99,37 +101,26 @@ pub(super) fn diff(
     if first_keys > 0 && output.view.is_human_readable() {
         output.note(format_args!("differences: {differences} of {}", count_of_keys(progress.position() as usize)))?;
     }
-    if differences > 0 && arguments.other_prefix.as_deref().is_some_and(is_file) {
-        output.note("hint: both arguments were taken as prefixes; to compare with a file, put -f before its name")?;
-    }
     Ok(if differences == 0 { Exit::Ok } else { Exit::Missing })
 }
 
-/// Fails if a comparison has found no keys because its prefixes were meant as patterns or as files. Other empty prefixes are
-/// equal, and scripts rely on that. The arguments are checked as they were typed, so an escape marks one as a prefix.
-fn reject_mistaken_prefixes(arguments: &Diff) -> Result<(), Failure> {
-    let other_prefix = arguments.other_prefix.as_deref();
-    let are_both_files = is_file(&arguments.prefix) && other_prefix.is_some_and(is_file);
+/// Returns a doubt if a prefix without keys was probably meant as a pattern or as a file.
+fn doubt_about_prefix(argument: Option<&OsStr>, is_second: bool) -> Option<String> {
+    let argument = argument?;
+    let text = argument.as_bytes();
 
-    for argument in [arguments.prefix.as_os_str()].into_iter().chain(other_prefix) {
-        let no_match = selection::no_match(&input::prefix(Some(argument))?);
-        let failure = Failure::usage(format!("nothing was compared, because {no_match}"));
-
-        // The other wildcards are common in keys that contain URLs.
-        if argument.as_bytes().contains(&b'*') {
-            return Err(failure.hint(r"if the * is a part of the prefix, write it as \x2a"));
-        }
-        // A prefix such as `app` can be the name of a file by chance.
-        let is_file_with_extension = argument.as_bytes().contains(&b'.') && is_file(argument);
-        let names_a_format = input::format_by_name(argument.as_bytes()).is_some();
-        if are_both_files || is_file_with_extension || names_a_format {
-            return Err(failure.hint(
-                "a file name was taken as a prefix; use `kvcli diff PREFIX -f FILE`. To compare two files, first load one \
-                 under an unused prefix with `kvcli import FILE --prefix PREFIX`",
-            ));
-        }
-    }
-    Ok(())
+    // A first prefix such as `app` can be the name of a file by chance.
+    let is_file = (is_second || text.contains(&b'.')) && is_file(argument) || input::format_by_name(text).is_some();
+    // The other wildcards are common in keys that contain URLs.
+    let advice = if text.contains(&b'*') {
+        "a prefix is not a pattern, so omit the *"
+    } else if is_file {
+        "for a file, use `kvcli diff PREFIX -f FILE`; to compare two files, first load one under an unused prefix with `kvcli \
+         import FILE --prefix PREFIX`"
+    } else {
+        return None;
+    };
+    Some(format!("no key begins with `{}`; {advice}", escape(text)))
 }
 
 /// Returns whether an argument names a file, or a pipe such as the shell's `<(COMMAND)`.

@@ -25,7 +25,7 @@ use crate::input::{
     self, Destination, FileOptions, Files, ImportSource, ParseErrorSlot, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT,
     TalliedExport, Tally, TextReader, open_import,
 };
-use crate::render::{Consequence, Output};
+use crate::render::Output;
 
 /// A file of any supported format, which is read as an export.
 pub(super) struct ImportFile {
@@ -201,8 +201,7 @@ pub(super) fn import(
     let partial = Partial::new(arguments.allow_partial);
     let file = ImportFile::open(&arguments.file, form, arguments.database, &partial, files)?;
     let file = file.count_items(arguments.skip).add_prefix(prefix)?;
-    output.notes(files)?;
-    output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
+    output.check_input(files)?;
     if arguments.dry_run {
         return dry_run(file, arguments, output);
     }
@@ -227,7 +226,7 @@ pub(super) fn import(
         );
         let destination = connection.selected_database().unwrap_or_default();
         let is_destination = arguments.database == Some(destination.number().into());
-        output.doubt([warning], Consequence::harmless_if(is_destination))?;
+        if is_destination { output.warn(warning)? } else { output.doubt([warning])? }
     }
 
     if output.shows_progress() {

@@ -33,7 +33,7 @@
 //! | `activity` | the choice of a server for top and slow |
 //! | `login` | login |
 //! | `shell` | shell |
-//! | `options` | the warnings about options that a command ignores |
+//! | `options` | the checks of options that a command ignores |
 
 mod access;
 mod activity;
@@ -100,8 +100,8 @@ use crate::endpoint::Endpoint;
 use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx, Use};
-use crate::input::{self, Files};
-use crate::render::{self, Consequence, Output, View};
+use crate::input::{self, Files, Notation};
+use crate::render::{self, Output, View};
 
 /// Opens the connection on demand, so that a command can validate its input first.
 pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
@@ -118,7 +118,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         );
     }
 
-    files.key_format = cli.global.key_format;
+    files.notation = Notation::of(&cli.global);
     let revisions = output.view.is_json().then(|| output.revisions.clone());
     let connect: Connect<'_> = &|| {
         let connection = connect()?;
@@ -129,19 +129,18 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
     };
 
     let exit = match &cli.command {
-        Command::Get(Get { prefix: Some(prefix), strip_prefix, .. }) => {
-            let prefix = input::prefix(Some(prefix))?;
+        Command::Get(Get { prefix, all, strip_prefix, .. }) if *all || prefix.is_some() => {
+            let prefix = input::prefix(prefix.as_deref())?;
             read::get_prefix(&connect()?, output, &prefix, *strip_prefix)?
         }
         Command::Get(arguments) => {
             let keys = input::keys(&arguments.keys, files)?;
-            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
+            output.check_input(files)?;
             read::get(&connect()?, output, &keys, arguments.rev)?
         }
         Command::Set(arguments) => {
             let sets = input::pairs(arguments, files)?;
-            output.notes(files)?;
-            output.doubt(files.doubts.drain(..), Consequence::harmless_if(arguments.dry_run))?;
+            output.check_input(files)?;
             if arguments.dry_run {
                 write::dry_run(output, sets)?
             } else {
@@ -149,8 +148,8 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             }
         }
         Command::Delete(arguments) => write::delete(connect, output, files, arguments)?,
-        Command::Copy(copy) if copy.prefix => {
-            let prefixes = input::two_prefixes(&copy.arguments.words.0)?;
+        Command::Copy(copy) if copy.has_many() => {
+            let prefixes = input::two_prefixes(&copy.arguments.words.0, copy.all)?;
             prefixes::copy(&connect()?, output, &prefixes, copy)?
         }
         Command::Copy(copy) => {
@@ -173,12 +172,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Add(arguments) => {
             let new = input::new_members(arguments, files)?;
-            output.notes(files)?;
             collections::add(&connect()?, output, new, arguments)?
         }
         Command::Remove(arguments) => {
             let (key, names) = input::removed_members(arguments, files)?;
-            output.notes(files)?;
             if arguments.once {
                 collections::acknowledge(&connect()?, output, &key, &names)?
             } else {
@@ -196,7 +193,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Exists(arguments) => {
             let keys = input::keys(arguments, files)?;
-            output.doubt(files.doubts.drain(..), Consequence::Harmless)?;
+            output.check_input(files)?;
             read::exists(&connect()?, output, keys)?
         }
         Command::Incr(arguments) => {
@@ -209,20 +206,19 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Append(arguments) => {
             let (key, value) = input::append(&arguments.words.0, files)?;
-            output.notes(files)?;
             modify::append(&connect()?, output, &key, value)?
         }
         Command::Ttl(arguments) => {
             let key = input::one_key(&arguments.words.0)?;
             modify::ttl(&connect()?, output, &key)?
         }
-        Command::Expire(arguments) if let Some(prefix) = &arguments.many.prefix => {
-            let prefix = input::prefix(Some(prefix))?;
+        Command::Expire(arguments) if arguments.many.has_many() => {
+            let prefix = input::prefix(arguments.many.prefix.as_deref())?;
             let ms = input::prefix_expiry(&arguments.words.0)?;
             prefixes::set_expiry(&connect()?, output, &prefix, Some(ms), &arguments.many)?
         }
-        Command::Persist(arguments) if let Some(prefix) = &arguments.many.prefix => {
-            let prefix = input::prefix(Some(prefix))?;
+        Command::Persist(arguments) if arguments.many.has_many() => {
+            let prefix = input::prefix(arguments.many.prefix.as_deref())?;
             prefixes::set_expiry(&connect()?, output, &prefix, None, &arguments.many)?
         }
         Command::Expire(arguments) => {
@@ -251,8 +247,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Txn(arguments) => {
             let script = input::script(&arguments.file, files)?;
-            output.notes(files)?;
-            output.doubt(files.doubts.drain(..), Consequence::ChangesData)?;
+            output.check_input(files)?;
             transact::txn(&connect()?, output, &script)?
         }
         Command::Tx { command: Tx::Begin { read_only } } => {
@@ -261,12 +256,9 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Tx { command: Tx::Commit } => transact::commit(&connect()?, output)?,
         Command::Tx { command: Tx::Rollback } => transact::rollback(&connect()?, output)?,
         Command::Watch(arguments) => {
-            if let Some(hint) = arguments.hint() {
-                output.note(format_args!("hint: {hint}"))?;
-            }
+            output.doubt(arguments.doubt().filter(|_| cli.global.key_format.is_none()))?;
             let (prefix, command) = arguments.prefix_and_command();
             let prefix = input::prefix(prefix.map(AsRef::as_ref))?;
-            selection::note_pattern(output, &prefix)?;
             if command.is_empty() {
                 watch::watch(&connect()?, output, prefix, arguments)?
             } else {

@@ -1,13 +1,12 @@
-//! Reports the global options and the inherited settings that a command would ignore, before the command runs.
+//! Finds the global options and the inherited settings that a command would ignore, before the command runs.
 
 use std::ffi::OsString;
 
 use kvd_rest::database::Selection;
 
-use super::{Connect, redis};
 use crate::exit::Failure;
-use crate::flags::{Cli, Command, Doubt, ExportFormat, Format, Global, KeyFormat, Usage, Use};
-use crate::render::{Consequence, Output};
+use crate::flags::{Cli, Command, Doubt, ExportFormat, Format, Global, Usage, Use};
+use crate::render::Output;
 use crate::{address, input, urls};
 
 /// The origin of the settings that a command has no flags for.
@@ -19,33 +18,26 @@ pub(crate) enum Inherited {
     Shell { selection: Option<Selection>, has_tx: bool },
 }
 
-/// Applies `--key-format` to the command's arguments. `inherited` is the format of the enclosing shell.
-pub(crate) fn decode_keys(cli: &mut Cli, inherited: Option<KeyFormat>, output: &mut Output) -> Result<(), Failure> {
-    if let Some(warning) = input::apply_key_format(cli, inherited)? {
-        output.warn(warning)?;
-    }
-    Ok(())
-}
-
-/// Warns of each option that has no effect. `cli` must have only the flags of the command's own line.
-pub(crate) fn check(cli: &Cli, inherited: Inherited, output: &mut Output, connect: Connect<'_>) -> Result<(), Failure> {
+/// Fails if an option or an inherited setting is ignored although it would change the result, and warns of other ignored options.
+/// Then checks and decodes the arguments. `cli` must have only the flags of the command's own line, and `global` also has those
+/// of the enclosing shell.
+pub(crate) fn check(cli: &mut Cli, global: &Global, inherited: Inherited, output: &mut Output) -> Result<(), Failure> {
     let usage = cli.command.usage(cli.global.output);
     let mut doubts = cli.doubts.clone();
     doubts.extend(ignored_flags(cli, &usage));
-    doubts.extend(ignored_export_format(cli).map(Doubt::harmless));
-    doubts.extend(ignored_read(cli, &usage, inherited).map(Doubt::harmless));
-    doubts.extend(overridden_profile(cli, &usage)?);
-    doubts.extend(ignored_profile(&cli.global, &usage, inherited).map(Doubt::about_writes));
-    doubts.extend(ignored_database(cli, &usage, inherited).map(Doubt::about_writes));
-    doubts.extend(ignored_transaction(cli, &usage, inherited).map(Doubt::about_writes));
+    doubts.extend(ignored_export_format(cli).map(Doubt::new));
+    doubts.extend(ignored_read(cli, &usage, inherited).map(|message| Doubt { message, is_harmless: true }));
+    doubts.extend(overridden_profile(cli, &usage));
+    doubts.extend(ignored_profile(&cli.global, &usage, inherited).map(Doubt::new));
+    doubts.extend(ignored_database(cli, &usage, inherited).map(Doubt::new));
+    doubts.extend(ignored_transaction(cli, &usage, inherited).map(Doubt::new));
+    doubts.extend(input::prepare_arguments(cli, global)?);
 
-    let changes_data = match &cli.command {
-        _ if !doubts.iter().any(|doubt| doubt.affects_writes) => false,
-        // A script gets no question, so it needs no further request.
-        Command::Redis(arguments) if output.asks_about_doubts() => !redis::only_reads(&connect()?, &arguments.words),
-        _ => usage.changes_data,
-    };
-    output.doubt(doubts.iter().map(|doubt| &doubt.warning), Consequence::harmless_if(!changes_data))
+    output.doubt(doubts.iter().filter(|doubt| !doubt.is_harmless).map(|doubt| &doubt.message))?;
+    for doubt in doubts.iter().filter(|doubt| doubt.is_harmless) {
+        output.warn(&doubt.message)?;
+    }
+    Ok(())
 }
 
 fn variable(name: &str) -> Option<OsString> {
@@ -53,7 +45,7 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = Doubt> {
-    let Global { url, profile, db, tx, read, key_format: _, output, json, quiet: _, yes: _ } = &cli.global;
+    let Global { url, profile, db, tx, read, key_format: _, escapes: _, output, json, quiet: _, yes: _ } = &cli.global;
 
     // A command that selects no database covers all databases, so `--db all` is accurate.
     let has_database = matches!(db, Some(Selection::One(_)));
@@ -72,8 +64,8 @@ fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = Doubt> {
     let ignored =
         flags.into_iter().filter(|(_, is_given, usage, _)| *is_given && matches!(usage, Use::Unused | Use::Escaped));
     ignored.map(|(flag, _, usage, reason)| Doubt {
-        warning: format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name),
-        affects_writes: usage == Use::Escaped,
+        message: format!("{flag} is ignored, because `{}` {reason}; omit {flag}", cli.name),
+        is_harmless: usage == Use::Unused,
     })
 }
 
@@ -91,27 +83,13 @@ fn ignored_read(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<String
         .then(|| "--read is ignored, because a transaction reads its own snapshot; omit --read".to_owned())
 }
 
-/// Reports that `--url` hides `--profile`. A later option is meant to override an earlier one, as after a shell alias, so this
-/// function fails if a later `--profile` selects other data than the URL.
-fn overridden_profile(cli: &Cli, usage: &Usage) -> Result<Option<Doubt>, Failure> {
+/// Reports that `--url` hides `--profile`. clap accepts both if the subcommand is between them.
+fn overridden_profile(cli: &Cli, usage: &Usage) -> Option<Doubt> {
     let global = &cli.global;
-    if global.url.is_none() || global.profile.is_none() || usage.url != Use::Used {
-        return Ok(None);
-    }
-
-    let affects_writes = match profile_selects_other_data(global, usage) {
-        Ok(true) if cli.is_url_first => {
-            return Err(Failure::usage(
-                "--url cannot be used with a --profile that selects another server or database",
-            )
-            .hint("omit one of them"));
-        }
-        Err(failure) if cli.is_url_first => return Err(failure),
-        // An overridden profile need not be valid.
-        outcome => outcome.unwrap_or(true),
-    };
-    let warning = "--profile is ignored, because --url takes precedence; omit one of them".to_owned();
-    Ok(Some(Doubt { warning, affects_writes }))
+    (global.url.is_some() && global.profile.is_some() && usage.url == Use::Used).then(|| Doubt {
+        message: "--profile is ignored, because --url takes precedence; omit one of them".to_owned(),
+        is_harmless: profile_selects_other_data(global, usage).is_ok_and(|is_other| !is_other),
+    })
 }
 
 /// Returns whether `--profile` selects another server or database than `--url` does.
@@ -165,13 +143,12 @@ fn ignored_database(cli: &Cli, usage: &Usage, inherited: Inherited) -> Option<St
     let database = selection.one()?;
 
     let consequence = match cli.command {
-        Command::Login(_) => format!("does not save it; to save it, add --db {database}"),
         Command::Redis(_) => {
-            "sends FLUSHALL, which covers all databases; to clear only that one, send FLUSHDB".to_owned()
+            "sends FLUSHALL, which covers all databases; to clear only that one, send FLUSHDB; to clear all, add --db all"
         }
         // A mirror refuses every `--db`.
-        Command::Mirror(_) => "covers all databases; to confirm that, unset KVD_DB".to_owned(),
-        _ => "covers all databases; to confirm that, add --db all".to_owned(),
+        Command::Mirror(_) => "covers all databases; to confirm that, unset KVD_DB",
+        _ => "covers all databases; to confirm that, add --db all",
     };
     Some(format!("{source} selects database {database}, but `{}` {consequence}", cli.name))
 }

@@ -28,7 +28,7 @@ pub(super) fn set_expiry(
         return selection::dry_run_prefix(client, output, prefix, None);
     }
     if prefix.is_empty() && !output.is_confirmed {
-        return Err(Failure::usage("the prefix is empty, so this would change every key").hint("add --yes to confirm"));
+        return Err(Failure::usage("this would change every key").hint("add --yes to confirm"));
     }
 
     let ttl = ttl_ms.map(|ms| ms.to_string());

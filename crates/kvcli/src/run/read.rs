@@ -184,11 +184,11 @@ pub(super) fn list(
         Some(after) => format!("there are no matching keys after `{}`", escape(after.as_bytes())),
         None => selection::no_match(&range.options.prefix),
     };
-    let glob_hint = glob_hint(&range.options.prefix);
+    let prefix = range.options.prefix.clone();
     let has_key_format = range.has_key_format;
     let pages = pages(client, range);
     if output.view == View::Json {
-        return list_as_one_document(pages, output, glob_hint);
+        return list_as_one_document(pages, output, &prefix);
     }
 
     let out = &mut output.out;
@@ -224,10 +224,7 @@ pub(super) fn list(
     if is_empty && output.view.is_human_readable() {
         output.note(no_match)?;
     }
-    if is_empty && let Some(hint) = glob_hint {
-        output.note(format_args!("hint: {hint}"))?;
-    }
-    Ok(Exit::Ok)
+    if is_empty { report_empty_listing(output, &prefix) } else { Ok(Exit::Ok) }
 }
 
 /// Returns the pages of a range. The last page has a cursor if the range's limit has left out keys.
@@ -253,10 +250,12 @@ fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<L
     })
 }
 
-/// Returns the command that lists the keys, if a prefix looks like a glob pattern.
-fn glob_hint(prefix: &[u8]) -> Option<String> {
-    let command = selection::listing_command(prefix)?;
-    Some(format!("`list` takes a prefix, not a pattern; use `{command}`"))
+/// Names the command that lists the keys, if the prefix of an empty listing looks like a glob pattern.
+fn report_empty_listing(output: &mut Output, prefix: &[u8]) -> Result<Exit, Failure> {
+    if let Some(command) = selection::listing_command(prefix) {
+        output.note(format_args!("hint: `list` takes a prefix, not a pattern; use `{command}`"))?;
+    }
+    Ok(selection::exit_without_keys(prefix))
 }
 
 /// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest, and the cursor of
@@ -264,7 +263,7 @@ fn glob_hint(prefix: &[u8]) -> Option<String> {
 fn list_as_one_document(
     mut pages: impl Iterator<Item = Result<Listing, kvd_client::Error>>,
     output: &mut Output,
-    glob_hint: Option<String>,
+    prefix: &[u8],
 ) -> Result<Exit, Failure> {
     let Some(mut answer) = pages.next().transpose()? else {
         return Ok(Exit::Ok);
@@ -282,8 +281,5 @@ fn list_as_one_document(
     output.json(&answer.encode(Format::Json, false))?;
 
     let is_empty = answer.page.items.is_empty() && answer.page.prefixes.as_ref().is_none_or(Vec::is_empty);
-    if is_empty && let Some(hint) = glob_hint {
-        output.note(format_args!("hint: {hint}"))?;
-    }
-    Ok(Exit::Ok)
+    if is_empty { report_empty_listing(output, prefix) } else { Ok(Exit::Ok) }
 }

@@ -1,7 +1,5 @@
 //! Runs a Redis command, and maps its errors to the exit codes of the other commands.
 
-use std::ffi::OsString;
-
 use anyhow::anyhow;
 use kvd_client::{Error, RedisReply};
 
@@ -29,9 +27,6 @@ const HINTS: [(&str, &str); 5] = [
     ("ERR MULTI needs", "in kvcli, use `kvcli txn`, or run a script with `kvcli redis eval`"),
 ];
 
-/// The commands that change nothing, but lack the flag `readonly` because they read no keys.
-const KEYLESS_READS: [&str; 5] = ["command", "echo", "info", "ping", "time"];
-
 pub(super) fn run(client: &Connection, output: &mut Output, command: &[Vec<u8>]) -> Result<Exit, Failure> {
     let reply = client.redis(command).map_err(failure)?;
 
@@ -45,24 +40,6 @@ pub(super) fn run(client: &Connection, output: &mut Output, command: &[Vec<u8>])
         output.note_escapes()?;
     }
     Ok(if reply == RedisReply::Null { Exit::Missing } else { Exit::Ok })
-}
-
-/// Returns whether a command certainly changes nothing. If the server does not describe the command, it may write.
-pub(super) fn only_reads(connection: &Connection, words: &[OsString]) -> bool {
-    let names: Vec<_> = words.iter().take(2).map(|word| word.to_string_lossy().to_lowercase()).collect();
-    if KEYLESS_READS.contains(&names[0].as_str()) {
-        return true;
-    }
-
-    // The flags of a command such as XINFO belong to its subcommands.
-    let reply = connection.client.redis(&["COMMAND", "INFO", &names[0], &names.join("|")]);
-    let Ok(RedisReply::Array(commands)) = reply else { return false };
-    commands.iter().any(|command| match command {
-        RedisReply::Array(fields) => {
-            matches!(fields.get(2), Some(RedisReply::Array(flags)) if flags.contains(&RedisReply::Bytes("readonly".into())))
-        }
-        _ => false,
-    })
 }
 
 /// Returns whether escaping changes any string in a reply.

@@ -1,7 +1,8 @@
 //! The shared code of the commands that select keys by name or by prefix: dry runs, and the messages for a selection that
 //! matches nothing. [`crate::input`] parses the names, key files and prefixes.
 //!
-//! Names and prefixes can contain any byte, so one that looks like a glob pattern is never rejected. It only gets advice.
+//! Names and prefixes can contain any byte, so one that looks like a glob pattern is used as it is. It gets
+//! advice if it matches nothing.
 
 use std::collections::HashSet;
 use std::io::{self, Write as _};
@@ -15,6 +16,7 @@ use crate::escape::{EscapeStyle, escape, escape_as, escape_key, unescape};
 use crate::exit::{Exit, Failure};
 use crate::input::shell_quote;
 use crate::render::{self, Output, json_field};
+use crate::syntax::{self, Backslashes};
 
 const EXACT_KEYS: &str = "a key looks like the output of `list`, with its escapes or separators. To pass the exact \
     keys, use -0 on both sides, as in `kvcli list -0 | kvcli get --keys-from - -0`";
@@ -53,11 +55,14 @@ pub(super) fn pattern_advice(prefix: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Prints a hint if a prefix looks like a pattern. This is for commands that succeed without any matching key.
+/// Prints a hint if a prefix without keys looks like a pattern.
 pub(super) fn note_pattern(output: &mut Output, prefix: &[u8]) -> io::Result<()> {
-    let Some(advice) = pattern_advice(prefix) else { return Ok(()) };
-    let cause = if prefix.contains(&b'*') { "* is not a wildcard: " } else { "" };
-    output.note(format_args!("hint: {cause}{advice}"))
+    pattern_advice(prefix).map_or(Ok(()), |advice| output.note(format_args!("hint: {advice}")))
+}
+
+/// Returns the exit code of a command for which a prefix without keys is no error, unless the prefix was meant as a pattern.
+pub(super) fn exit_without_keys(prefix: &[u8]) -> Exit {
+    if prefix.ends_with(b"*") { Exit::Missing } else { Exit::Ok }
 }
 
 /// Returns the exit code for a prefix that has matched `count` keys, and explains an empty result.
@@ -78,13 +83,14 @@ pub(super) fn listing_command(text: &[u8]) -> Option<String> {
     })
 }
 
-/// Returns a key or a prefix as it must be typed in a shell.
+/// Returns a key or a prefix as it must be typed in a shell, followed by `--escapes` if it needs that option.
 pub(super) fn prefix_argument(prefix: &[u8]) -> String {
     let argument = match escape_as(prefix, EscapeStyle::Argument) {
         text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
         text => text,
     };
-    shell_quote(argument.as_bytes())
+    let needs_option = syntax::unexpected_backslash(argument.as_bytes(), Backslashes::BeforeSeparators).is_some();
+    shell_quote(argument.as_bytes()) + if needs_option { " --escapes" } else { "" }
 }
 
 /// Reports missing keys on standard error and returns the exit code. JSON output already marks missing keys, so it gets

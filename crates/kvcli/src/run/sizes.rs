@@ -183,11 +183,12 @@ impl<'s> Scan<'s> {
         let shows_database = self.client.selection == Some(Selection::All);
         let rows = ranking.into_rows();
         SizeReport { rows: &rows, total, grouped_below, shows_database }.write(output)?;
+        let exit = if rows.is_empty() { selection::exit_without_keys(self.prefix) } else { Exit::Ok };
         if !output.view.is_human_readable() {
             if rows.is_empty() {
                 selection::note_pattern(output, self.prefix)?;
             }
-            return Ok(Exit::Ok);
+            return Ok(exit);
         }
 
         let scope = match self.databases[..] {
@@ -203,7 +204,7 @@ impl<'s> Scan<'s> {
             }
             _ => summary,
         })?;
-        Ok(Exit::Ok)
+        Ok(exit)
     }
 }
 

@@ -1,24 +1,20 @@
 //! The `set` and `delete` commands.
 
 use std::collections::HashSet;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
-use std::time::SystemTime;
 
-use kvd_client::{Command, Delete, DeletePrefixAnswer, Key, MultiGetAnswer, OpResult, Revision, Set, Txn};
+use kvd_client::{Command, Delete, Key, MultiGetAnswer, OpResult, Set, Txn};
 use kvd_rest::body::{self, Format, Message};
 
 use super::files::note_default_ttl;
-use super::server::has_partitions;
 use super::{Connect, Connection, count_of_keys, nothing_to_do, read, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure, exceeded_items_max};
 use crate::flags;
 use crate::input::{self, Files, Tally, shell_quote};
-use crate::render::{self, Consequence, Output, View};
-
-/// The time of a deletion comes from the client's clock, and a node has only some partitions.
-const ON_NODES: &str = "each node (import every node's file; --list shows the exact time if the clocks differ)";
+use crate::render::{self, Output, View};
+use crate::words::{ArgKind, Word};
 
 /// Executes `set`. `tally` has the counts for the file of `--from`, if there is one.
 pub(super) fn set_pairs(
@@ -139,12 +135,12 @@ pub(super) fn delete(
 ) -> Result<Exit, Failure> {
     if arguments.prefix.is_none() && !arguments.all {
         let keys = input::keys(&arguments.keys, files)?;
+        files.doubts.extend(arguments.keys.words.0.iter().find_map(doubt_about_pattern));
+        output.check_input(files)?;
         if !arguments.dry_run {
-            output.doubt(files.doubts.drain(..), Consequence::ChangesData)?;
             return delete_keys(&connect()?, output, keys, arguments.require);
         }
 
-        // A dry run prints the keys, so it needs no warning about how they were separated.
         let connection = connect()?;
         let exit = selection::dry_run_keys(&connection, output, &keys)?;
         return Ok(if arguments.require { exit } else { Exit::Ok });
@@ -152,14 +148,23 @@ pub(super) fn delete(
 
     let prefix = input::prefix(arguments.prefix.as_deref())?;
     let connection = connect()?;
-    if arguments.dry_run {
-        selection::dry_run_prefix(&connection, output, &prefix, None)?;
-    } else if arguments.all {
-        delete_confirmed(&connection, output, &prefix)?;
-    } else {
-        delete_prefix(&connection, output, &prefix)?;
+    if !arguments.dry_run {
+        return delete_prefix(&connection, output, &prefix);
     }
-    Ok(Exit::Ok)
+
+    let exit = selection::dry_run_prefix(&connection, output, &prefix, None)?;
+    Ok(if exit == Exit::Ok { exit } else { selection::exit_without_keys(&prefix) })
+}
+
+/// Returns a doubt if a positional argument ends like a pattern. A missing key is no error, so the mistake would go unnoticed.
+fn doubt_about_pattern(word: &Word) -> Option<String> {
+    (word.form == ArgKind::Keys && word.text.ends_with(b"*")).then(|| {
+        format!(
+            "`{}` names one key, but looks like a pattern; for that key, use -k KEY; for all keys with a prefix, use --prefix \
+             without the *, or --all",
+            escape(&word.text)
+        )
+    })
 }
 
 fn delete_keys(
@@ -197,42 +202,8 @@ fn delete_keys(
     Ok(Exit::Ok)
 }
 
-/// Deletes all keys with the prefix. An empty prefix often comes from an unset variable, so it gets a warning.
-fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8]) -> Result<(), Failure> {
-    let started_at = SystemTime::now();
-    let Some(answer) = delete_confirmed(connection, output, prefix)? else { return Ok(()) };
-
-    if prefix.is_empty() && answer.deleted > 0 {
-        let database = connection.selected_database().unwrap_or_default();
-        let undo = undo_advice(connection, answer.revision, started_at);
-        output.warn(format_args!("the prefix was empty, so every key of database {database} was deleted. {undo}"))?;
-    }
-    Ok(())
-}
-
-/// Explains how to undo the deletion that began at `started_at`, and has `revision`.
-fn undo_advice(connection: &Connection, revision: Revision, started_at: SystemTime) -> String {
-    let (target, place) = match (connection.stats(), has_partitions(connection)) {
-        (Ok(stats), _) if stats.durability.policy == "in-memory" => {
-            return "The server has no journal, so the keys can be restored only from a backup".to_owned();
-        }
-        (_, Ok(false)) => (format!("--to-revision {}", revision.0 - 1), "the server"),
-        // Partitions share no revision. A time also works if the store does not say whether it has any.
-        _ => (format!("--to-time {}", humantime::format_rfc3339_millis(started_at)), ON_NODES),
-    };
-    format!(
-        "To undo that, soon run `kvd rewind {target} -f before.ndjson` on {place}, with its --data-dir if it has one. Then run \
-         `kvcli import --db all --mode insert before.ndjson`, which also restores keys that were deleted from other databases \
-         in the meantime"
-    )
-}
-
-/// Deletes all keys with the prefix, which may be empty. Returns `None` if the user declines.
-fn delete_confirmed(
-    connection: &Connection,
-    output: &mut Output,
-    prefix: &[u8],
-) -> Result<Option<DeletePrefixAnswer>, Failure> {
+/// Deletes all keys with the prefix, which is empty for `--all`.
+fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8]) -> Result<Exit, Failure> {
     let scope = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
         [] => format!("every key{scope}"),
@@ -240,7 +211,7 @@ fn delete_confirmed(
     };
     if !confirmed(output, &what)? {
         output.note("nothing was deleted")?;
-        return Ok(None);
+        return Ok(Exit::Ok);
     }
 
     let answer = if prefix.is_empty() { connection.delete_all()? } else { connection.delete_prefix(prefix)? };
@@ -248,15 +219,15 @@ fn delete_confirmed(
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}", answer.deleted))?,
     }
-    if answer.deleted == 0 {
-        selection::note_pattern(output, prefix)?;
+    if answer.deleted > 0 {
+        return Ok(Exit::Ok);
     }
-    Ok(Some(answer))
+
+    selection::note_pattern(output, prefix)?;
+    Ok(selection::exit_without_keys(prefix))
 }
 
 /// Asks the user to confirm a deletion, unless `--yes` does. Fails if standard input is not a terminal.
-///
-/// A script on a terminal gets this question too, because the deletion must not happen without a confirmation.
 pub(super) fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
     if output.is_confirmed {
         return Ok(true);
@@ -264,5 +235,9 @@ pub(super) fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));
     }
-    Ok(output.ask(format_args!("delete {what}"))?)
+
+    output.prompt(format_args!("delete {what}? [y/N] "))?;
+    let mut answer = String::new();
+    io::stdin().lock().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

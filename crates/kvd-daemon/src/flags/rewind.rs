@@ -22,11 +22,18 @@ pub(crate) struct RewindArgs {
     #[arg(long, value_name = "REVISION", requires = "file")]
     pub(crate) to_revision: Option<u64>,
     /// Export only the keys that start with this prefix
-    #[arg(long)]
+    #[arg(long, value_parser = prefix)]
     pub(crate) prefix: Option<String>,
     /// The file to write or replace; - is standard output
     #[arg(short, long)]
     pub(crate) file: Option<PathBuf>,
+}
+
+fn prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err("expected a prefix, found an empty argument; to select every key, omit --prefix");
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses a time, and returns it in ms since the Unix epoch.

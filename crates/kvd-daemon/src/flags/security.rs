@@ -115,16 +115,28 @@ Examples:
     },
 }
 
+/// The value of `--read` or `--write` without a prefix. No argument can contain a NUL byte.
+const ALL_KEYS: &str = "\0";
+
+/// Parses the prefix of a permission. An empty argument often comes from an unset variable, so it must not grant all keys.
+fn prefix(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("expected a prefix, found an empty argument; to allow all keys, write the option without ="),
+        ALL_KEYS => Ok(String::new()),
+        _ => Ok(text.to_owned()),
+    }
+}
+
 /// The arguments of `kvd token create`.
 #[derive(Args)]
 pub(crate) struct NewToken {
     /// The name of the token, which identifies the client in the log
     pub(crate) name: String,
     /// Allow reading keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
-    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS, value_parser = prefix)]
     pub(crate) read: Vec<String>,
     /// Allow reading and writing keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
-    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS, value_parser = prefix)]
     pub(crate) write: Vec<String>,
 
     /// Restrict --read and --write to these databases, such as 1,2 [default: all]

@@ -54,7 +54,7 @@ fn only_an_admin_can_reset_the_slow_log() {
     let mut admin = server.resp(&server.admin);
     admin.run_line("GET private");
 
-    for (name, permission) in [("reader", "--read="), ("writer", "--write=")] {
+    for (name, permission) in [("reader", "--read"), ("writer", "--write")] {
         let mut client = server.resp(&server.token(&["create", name, permission]));
         for lines in [
             &["SLOWLOG RESET"][..],

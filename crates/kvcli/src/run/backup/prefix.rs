@@ -92,9 +92,6 @@ pub(super) fn restore(
 ) -> Result<(), Failure> {
     let scope =
         Scope { prefix: input::prefix(Some(prefix))?, selection: selection.unwrap_or(Selection::One(Database::ZERO)) };
-    if scope.prefix.is_empty() {
-        return Err(Failure::usage("the prefix must not be empty").hint("omit --prefix to restore the whole store"));
-    }
 
     let manifest = select(repository, output, arguments)?;
     let prepared = prepare(repository, client, output, arguments, &manifest, &scope);

@@ -113,8 +113,7 @@ impl Shell<'_> {
         let global = cli.global.clone().or(self.global);
         let mut output = Output::new(&global);
         let inherited = Inherited::Shell { selection: self.selection, has_tx: self.tx.is_some() };
-        let decoded = options::decode_keys(&mut cli, self.global.key_format, &mut output);
-        let checked = decoded.and_then(|()| options::check(&cli, inherited, &mut output, &|| self.connection(&global)));
+        let checked = options::check(&mut cli, &global, inherited, &mut output);
         let outcome = checked.and_then(|()| self.command(&Cli { global, ..cli }, &mut output));
 
         let has_ended = self.tx.as_ref().is_some_and(Tx::has_ended);
