@@ -3,7 +3,7 @@
 //! commands are never expanded.
 
 use crate::escape::escape;
-use crate::syntax::is_windows_path;
+use crate::spreadsheet::is_windows_path;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
@@ -16,8 +16,6 @@ pub(crate) struct Assignment {
     pub(crate) value: String,
     /// Whether a shell would have expanded a variable or a command in the value.
     pub(crate) has_expansion: bool,
-    /// Whether quotes or a comment were removed from the value.
-    pub(crate) has_quotes_or_comment: bool,
 }
 
 /// A syntax error in the entry that starts on `line`.
@@ -63,29 +61,45 @@ pub(crate) fn format(key: &[u8], value: &[u8]) -> Result<String, WriteError> {
     })
 }
 
-/// Parses a whole file. CRLF is read as LF, including inside quotes.
-pub(crate) fn parse(text: &str) -> Result<Vec<Assignment>, ParseError> {
+/// Parses a whole file, up to its first error. CRLF is read as LF, including inside quotes.
+pub(crate) fn parse(text: &str) -> impl Iterator<Item = Result<Assignment, ParseError>> + use<> {
     let text = text.replace("\r\n", "\n");
-    let mut rest = text.as_str();
+    let mut position = 0;
     let mut line = 1;
-    let mut assignments = Vec::new();
-    while !rest.is_empty() {
-        let after = match skip_comment(rest) {
-            Some(after) => after,
-            None => {
-                let error = |reason| ParseError { line, reason };
-                let (name, value) = split_name(rest).ok_or(error("expected NAME=VALUE or a # comment"))?;
-                let mut assignment = Assignment { line, name: name.into(), ..Assignment::default() };
-                let after = read_value(value, &mut assignment).map_err(error)?;
-                assignments.push(assignment);
-                after
-            }
-        };
 
-        line += rest[..rest.len() - after.len()].matches('\n').count();
-        rest = after;
-    }
-    Ok(assignments)
+    std::iter::from_fn(move || {
+        while position < text.len() {
+            let rest = &text[position..];
+            let (entry, after) = match skip_comment(rest) {
+                Some(after) => (None, after),
+                None => match read_entry(rest, line) {
+                    Ok((assignment, after)) => (Some(Ok(assignment)), after),
+                    Err(reason) => (Some(Err(ParseError { line, reason })), ""),
+                },
+            };
+
+            line += rest[..rest.len() - after.len()].matches('\n').count();
+            position = text.len() - after.len();
+            if entry.is_some() {
+                return entry;
+            }
+        }
+        None
+    })
+}
+
+/// Reads the entry at the start of `text`, and also returns the lines that follow it.
+fn read_entry(text: &str, line: usize) -> Result<(Assignment, &str), &'static str> {
+    let (name, value) = split_name(text).ok_or("expected NAME=VALUE or a # comment")?;
+    let mut assignment = Assignment { line, name: name.into(), ..Assignment::default() };
+    let after = read_value(value, &mut assignment)?;
+    Ok((assignment, after))
+}
+
+/// Returns whether a shell would expand the start of `text`.
+fn starts_expansion(text: &str) -> bool {
+    let starts_name = |c: char| c.is_ascii_alphabetic() || "_{(".contains(c);
+    text.starts_with('`') || text.strip_prefix('$').is_some_and(|rest| rest.starts_with(starts_name))
 }
 
 /// Splits `[export] NAME=` from the start of `text`, and returns the name and the text after `=`.
@@ -107,16 +121,19 @@ fn skip_comment(text: &str) -> Option<&str> {
 
 /// Reads the value at the start of `text`, and returns the lines that follow it.
 fn read_value<'t>(text: &'t str, into: &mut Assignment) -> Result<&'t str, &'static str> {
+    // Shells read the # as data, and most dotenv libraries as the start of a comment.
+    if text.starts_with('#') {
+        return Err("found # directly after =; put a space before a comment, or put the value in 'single quotes'");
+    }
+
     let mut rest = text.trim_start_matches(BLANKS);
     if !rest.starts_with(['\'', '"']) {
         let (line, after) = text.split_once('\n').unwrap_or((text, ""));
         let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with(BLANKS));
         into.value = line[..comment.unwrap_or(line.len())].trim_matches(BLANKS).to_owned();
-        into.has_expansion = into.value.contains(['$', '`']);
-        into.has_quotes_or_comment = comment.is_some();
+        into.has_expansion = into.value.match_indices(['$', '`']).any(|(at, _)| starts_expansion(&into.value[at..]));
         return Ok(after);
     }
-    into.has_quotes_or_comment = true;
 
     // Shells write an apostrophe by joining quoted parts: 'it'\''s' or 'it'"'"'s'.
     loop {
@@ -159,7 +176,7 @@ fn read_double_quoted<'t>(text: &'t str, into: &mut Assignment) -> Result<&'t st
                 Some(other) => into.value.extend(['\\', other]),
             },
             _ => {
-                into.has_expansion |= matches!(c, '$' | '`');
+                into.has_expansion |= starts_expansion(&text[text.len() - chars.as_str().len() - c.len_utf8()..]);
                 into.value.push(c);
             }
         }
@@ -174,12 +191,16 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> Result<Vec<Assignment>, ParseError> {
+        super::parse(text).collect()
+    }
+
     #[test]
     fn parses_comments_quotes_and_export() {
         for (text, value) in [
             ("A=a,b", "a,b"),
             ("# comment\n\n  export A = two words # comment\n", "two words"),
-            ("A=#fff", "#fff"),
+            ("A='#fff'", "#fff"),
             ("A= # comment", ""),
             (r"A=C:\temp\new", r"C:\temp\new"),
             ("A='x # \\n\r\ny' # comment\r\n", "x # \\n\ny"),
@@ -197,6 +218,7 @@ mod tests {
         for (entry, reason) in [
             ("B\nC=1", "NAME=VALUE"),
             ("=1", "NAME=VALUE"),
+            ("B=# fill in", "directly after ="),
             ("B='x\nC=1", "closing '"),
             ("B=\"x\nC=\"1\"", "after the closing quote"),
             (r#"B="C:\temp""#, "Windows path"),

@@ -151,19 +151,6 @@ fn with_plain_value(pair: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Returns whether a value looks like a Windows path with unescaped backslashes, such as `C:\temp` or `\\host\share`.
-pub(crate) fn is_windows_path(value: &[u8]) -> bool {
-    let is_single = |rest: &[u8]| rest.first() == Some(&b'\\') && !matches!(rest.get(1), Some(b'\\' | b',' | b'='));
-    match value {
-        [drive, b':', rest @ ..] if drive.is_ascii_alphabetic() => is_single(rest),
-        [b'\\', b'\\', rest @ ..] => {
-            let name_bytes = rest.iter().position(|byte| *byte == b'\\').unwrap_or(0);
-            name_bytes > 0 && is_single(&rest[name_bytes..])
-        }
-        _ => false,
-    }
-}
-
 /// Shell-quotes a word for a hint. Returns `None` if the word is too long or is not UTF-8.
 fn quote_for_hint(word: &[u8]) -> Option<String> {
     const BYTES_MAX: usize = 300;

@@ -14,7 +14,7 @@ use crate::text::{printed, shell};
 const IMPORT: &str = "import";
 const SET: &str = "set --from";
 
-const YEAR_1970_S: u64 = 3600;
+const YEAR_2020_S: u64 = 1_577_836_800;
 const YEAR_2100_S: u64 = 4_102_444_800;
 
 #[derive(Clone, Copy)]
@@ -61,8 +61,8 @@ const FORMATS: [Format; 15] = {
         Format { file: "a.properties", commands: BOTH, traits: &[Merges], write: |items| rows(items, ':') },
         Format { file: "object.json", commands: BOTH, traits: &[Merges], write: object },
         Format { file: "a.ndjson", commands: BOTH, traits: &[Expiry, Base64], write: |items| ndjson(items).into() },
-        Format { file: "mset.json", commands: &[SET], traits: &[Expiry, Base64], write: mset },
-        Format { file: "mset.cbor", commands: &[SET], traits: &[Binary, Expiry], write: cbor_mset },
+        Format { file: "mset.json", commands: BOTH, traits: &[Expiry, Base64], write: mset },
+        Format { file: "mset.cbor", commands: BOTH, traits: &[Binary, Expiry], write: cbor_mset },
         Format { file: "a --format consul", commands: BOTH, traits: &[NoDefaultTtl, Base64, Null], write: consul },
         Format { file: "b --format consul", commands: BOTH, traits: &[NoDefaultTtl, Base64, Null], write: consul_http },
         Format {
@@ -71,7 +71,7 @@ const FORMATS: [Format; 15] = {
             traits: &[Expiry, NoDefaultTtl, Base64],
             write: wrangler,
         },
-        Format { file: "etcd.json", commands: &[IMPORT], traits: &[NoDefaultTtl, Base64, Null], write: etcd },
+        Format { file: "etcd.json", commands: BOTH, traits: &[NoDefaultTtl, Base64, Null], write: etcd },
         Format { file: "dump.rdb", commands: &[IMPORT], traits: &[Binary, Expiry, NoDefaultTtl], write: rdb },
         Format { file: "export", commands: &[IMPORT], traits: &[Expiry, NoDefaultTtl], write: export },
         Format {
@@ -291,7 +291,7 @@ fn the_default_ttl_applies_or_a_note_says_that_it_does_not() {
 }
 
 #[test]
-fn expired_items_cause_a_warning() {
+fn expired_items_never_delete_a_key() {
     for_each_case(&[], |case| {
         if !case.has(Trait::Expiry) {
             return;
@@ -299,20 +299,21 @@ fn expired_items_cause_a_warning() {
 
         case.kvcli("set a=live");
         let expiring = |key, at_s| Item { expires_at_s: Some(at_s), ..item(key, "new") };
-        let items = [expiring("a", YEAR_1970_S), expiring("b", YEAR_1970_S), expiring("c", YEAR_2100_S)];
-        let (warning, pairs) = match case.command {
-            SET => ("already expired, and therefore delete their keys: 2", "c\tnew\n"),
-            _ => ("skipped because they have already expired: 2", "a\tlive\nc\tnew\n"),
-        };
+        let items = [expiring("a", YEAR_2020_S), expiring("b", YEAR_2020_S), expiring("c", YEAR_2100_S)];
+        if case.command == SET {
+            let (code, stderr) = case.load_bytes(&(case.format.write)(&items), "");
+            assert!(code == 8 && stderr.contains("the key `a` has already expired"), "{stderr}");
+            assert_eq!(case.take_pairs(), "a\tlive\n");
+            return;
+        }
 
+        let warning = "skipped because they have already expired: 2";
         if case.format.file != "export.cbor" {
             assert_one_warning(&case.load(&items, "--quiet --dry-run"), warning);
         }
         assert_one_warning(&case.load(&items, "--quiet"), warning);
-        assert_eq!(case.take_pairs(), pairs);
-        if case.command == IMPORT {
-            assert_one_warning(&case.load(&items, "--quiet --skip 1"), "already expired: 1");
-        }
+        assert_eq!(case.take_pairs(), "a\tlive\nc\tnew\n");
+        assert_one_warning(&case.load(&items, "--quiet --skip 1"), "already expired: 1");
     });
 }
 

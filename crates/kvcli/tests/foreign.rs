@@ -152,23 +152,3 @@ fn options_without_the_expected_effect_are_explained() {
         assert!(code == 0 && stderr.contains(note), "{args:?}: {stderr}");
     }
 }
-
-#[test]
-fn well_known_files_are_named_in_the_error() {
-    let server = Server::start();
-    let import = &["import"][..];
-    let set = &["set", "--from"][..];
-    for (command, name, kind) in [
-        (import, "redis-8.8.incr.aof", "a Redis append-only file"),
-        (import, "redis-8.8.aof.manifest", "the manifest of a Redis append-only directory"),
-        (import, ".", "this is a Redis append-only directory"),
-        (import, "etcd-3.4-snapshot.db", "an etcd snapshot"),
-        (set, "etcd-3.4-snapshot.db", "an etcd snapshot"),
-        (set, "valkey-9.1.rdb", "a Redis snapshot"),
-        (set, "consul-1.7-http.json", "another store"),
-    ] {
-        let (_, stderr, code) = kvcli(&server, &[command, &[sample(name).as_str()]].concat());
-        assert!(code == 8 && stderr.contains(kind) && stderr.contains("kvcli import"), "{name}: {stderr}");
-    }
-    assert_eq!(kvcli(&server, &["list"]).0, "");
-}

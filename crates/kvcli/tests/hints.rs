@@ -158,16 +158,6 @@ fn an_unknown_option_is_not_suggested_as_a_value() {
 }
 
 #[test]
-fn an_object_that_starts_like_a_response_of_etcd_can_be_imported() {
-    let server = Server::start();
-    let user = User::at(server.url());
-
-    let message = user.run(r#"echo '{"count":"3","title":"Cart"}' > a.json; kvcli import a.json"#, 8);
-    assert!(message.contains("use --format json"), "{message}");
-    user.ok("kvcli import a.json --format json && kvcli exists count,title");
-}
-
-#[test]
 fn a_pattern_gets_the_listing_that_finds_its_keys() {
     let server = Server::start();
     let user = User::at(server.url());
@@ -210,12 +200,12 @@ fn errors_about_files_name_the_cause() {
         ("a.json", r#"{"a":"1"}\n# note\n"#, "remove the comment at line 2 column 1"),
         ("a.json", r#"/* note */\n{"a":"1"}"#, "remove the comment at line 1 column 1"),
         ("a.json", r#"{\n"a":"http://b", // note\n"c":"1"}"#, "remove the comment at line 2 column 17"),
-        ("a.ndjson", r#"{"key":"a","value":"1"} // note"#, "a.ndjson:1:25: JSON does not allow comments"),
+        ("a.ndjson", r#"{"key":"a","value":"1"} // note"#, "remove the comment at line 1 column 25"),
         ("a.json", r#"{"a":"\\#1"}"#, "invalid JSON: invalid escape"),
         ("a.json", r#"{"items":"3 items","title":"Cart"}"#, "the property name `items` is reserved"),
         ("a.json", r#"{\n"title":"Cart",\n"Items":["a"]}"#, "the property name `Items` is reserved"),
         ("a.json", r#"{"key":"Key","title":"Cart"}"#, "the property name `key` is reserved"),
-        ("a.csv", r"key,value\na,1\000\n", "a.csv:2: this line ends with a NUL byte"),
+        ("a.csv", r"key,value\na,1\000\n", "a.csv: expected text, found a NUL byte"),
     ] {
         for command in ["import", "set --from"] {
             let message = user.run(&format!("printf '{content}' > {name}; kvcli {command} {name}"), 8);
@@ -224,7 +214,6 @@ fn errors_about_files_name_the_cause() {
     }
     assert_eq!(user.ok("kvcli list"), "");
 
-    user.ok(r"printf 'key,value\na,1\n\000\nb,2\n' > a.csv && kvcli import a.csv && kvcli exists a,b");
     assert!(user.ok("kvcli export -f out.rdb").contains("written as NDJSON; kvd does not write Redis's files"));
 }
 

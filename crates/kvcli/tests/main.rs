@@ -11,7 +11,6 @@ mod file_rules;
 mod files;
 mod foreign;
 mod formats;
-mod guesses;
 mod guides;
 mod hints;
 mod initial;

@@ -68,25 +68,22 @@ fn unsupported_encoding_is_reported_and_nothing_is_stored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
-    fs::write(path.join("utf32"), b"\xff\xfe\0\0a\0\0\0\t\0\0\0").unwrap();
-    fs::write(path.join("latin"), b"{\"key\":\"a\",\"value\":\"5\"}\n{\"key\":\"b\xe4\",\"value\":\"6\"}\n").unwrap();
 
-    for (line, error) in [
-        ("kvcli set --from utf32 --format tsv", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
-        ("kvcli get --keys-from utf32", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
-        ("kvcli txn utf32", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
-        ("kvcli import utf32", "error: cannot read utf32: encoded in UTF-32: save it as UTF-8\n"),
-        ("kvcli shell < utf32", "error: cannot read standard input: encoded in UTF-32: save it as UTF-8\n"),
-        (
-            "printf 'a,1\\nb,\\344\\n' | kvcli set --from -",
-            "error: standard input:2: this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8\n",
-        ),
-        (
-            "kvcli set --from latin --format ndjson",
-            "error: latin: line 2 is not UTF-8 (possibly Windows-1252): save the file as UTF-8\n",
-        ),
+    for (bytes, cause) in [
+        (&b"\xff\xfe\0\0a\0\0\0,\0\0\0"[..], "NUL byte"),
+        (b"a\0,\x001\0", "NUL byte"),
+        (b"\xff\xfea\0,\0\0\xd8", "invalid UTF-16"),
+        (b"\xff\xfea\0,\x001", "invalid UTF-16"),
+        (b"b,\xe4\n", "not UTF-8"),
     ] {
-        assert_eq!(shell(&server, path, line), (8, String::new(), error.to_owned()), "{line}");
+        fs::write(path.join("file"), bytes).unwrap();
+        for command in ["set --from", "import", "diff -f", "get --keys-from", "txn", "shell <"] {
+            let (code, _, stderr) = shell(&server, path, &format!("kvcli {command} file"));
+            assert!(
+                code == 8 && stderr.contains(cause) && stderr.contains("save the file as UTF-8"),
+                "{command}: {stderr}"
+            );
+        }
     }
     assert_eq!(printed(&server, path, "kvcli list"), "");
 }
@@ -151,7 +148,7 @@ fn json_body_may_have_a_bom_but_must_be_utf8() {
     let body = "{\"items\":[{\"key\":\"a\",\"value\":\"1\"}]}";
     assert_eq!(post(format!("\u{feff}{body}").as_bytes()).0, 200);
     let (status, error) = post(&utf16(body));
-    assert!(status == 400 && error.contains("encoded in UTF-16: save it as UTF-8"), "{status}: {error}");
+    assert!(status == 400 && error.contains("save the file as UTF-8"), "{status}: {error}");
 }
 
 /// Returns the output of `kvcli get` for all keys.
@@ -164,33 +161,26 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let german = "Key;Value\r\n\"M\u{fc}ller, Ann\";1,5\r\nb;\"say \"\"hi\"\"\"\r\n;\r\n";
-    let header = |file| format!("{file}: the first line is read as a header; use --no-header to read it as data\n");
     let umlaut = "M\u{fc}ller, Ann\t1,5\nb\tsay \"hi\"\n";
 
     for (name, bytes, expected, note) in [
-        ("people.csv", german.as_bytes().to_vec(), umlaut, header("people.csv")),
-        ("unicode.txt", utf16(&german.replace(';', "\t")), umlaut, header("unicode.txt")),
-        (
-            "padded.csv",
-            b"a, 1\n".to_vec(),
-            "a\t 1\n",
-            "padded.csv: the space after each separator is stored as part of the data\n".to_owned(),
-        ),
-        ("plain.csv", b"a,1\nb,x\\ny".to_vec(), "a\t1\nb\tx\\\\ny\n", String::new()),
-        ("pairs.tsv", b"a\t\"1\"\nb\tx\\ny\n".to_vec(), "a\t\"1\"\nb\tx\\ny\n", String::new()),
-        ("header.tsv", b"key\tvalue\na\t1\n".to_vec(), "a\t1\n", header("header.tsv")),
+        ("people.csv", german.as_bytes().to_vec(), umlaut, ""),
+        ("unicode.txt", utf16(&german.replace(';', "\t")), umlaut, ""),
+        ("plain.csv", b"a,1\nb,x\\ny".to_vec(), "a\t1\nb\tx\\\\ny\n", ""),
+        ("pairs.tsv", b"a\t\"1\"\nb\tx\\ny\n".to_vec(), "a\t\"1\"\nb\tx\\ny\n", ""),
+        ("header.tsv", b"key\tvalue\na\t1\n".to_vec(), "a\t1\n", ""),
         (
             "lines.json",
             b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"found\":false}\n".to_vec(),
             "a\t1\n",
-            "warning: lines.json: items skipped because they have `\"found\":false`: 1\n".to_owned(),
+            "warning: lines.json: items skipped because they have `\"found\":false`: 1\n",
         ),
     ] {
         fs::write(path.join(name), bytes).unwrap();
         for command in ["set --from", "import"] {
             let server = Server::start();
             let (code, _, stderr) = shell(&server, path, &format!("kvcli {command} {name}"));
-            assert_eq!((code, stderr), (0, note.clone()), "{command} {name}");
+            assert_eq!((code, &*stderr), (0, note), "{command} {name}");
             assert_eq!(stored(&server, path), expected, "{command} {name}");
         }
     }
@@ -216,7 +206,7 @@ fn ambiguous_tables_are_rejected() {
         ("a;1,5\n", "t: cannot determine whether the separator is , or ;", "add a header line, such as `key;value`"),
         (
             "{\"kvd_export\":1}\n{\"end\":true,\"items\":0}\n",
-            "t: this is a kvd export file",
+            "t: this is a kvd export or a Redis snapshot",
             "use `kvcli import t` \
              instead",
         ),
@@ -229,11 +219,11 @@ fn ambiguous_tables_are_rejected() {
 }
 
 #[test]
-fn long_file_is_imported_in_batches_and_can_resume_after_an_error() {
+fn an_error_in_a_long_file_changes_nothing_and_a_pipe_can_resume() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
-    let mut lines: Vec<String> = (0..12_000).map(|number| format!("k{number:05},{number}")).collect();
+    let mut lines: Vec<String> = (0..12_000).map(|number| format!("k{number:05},{number:020}")).collect();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
 
     let (code, _, stderr) = shell(&server, path, "kvcli set --from long.csv");
@@ -242,16 +232,26 @@ fn long_file_is_imported_in_batches_and_can_resume_after_an_error() {
 
     lines[11_000] = "k11000,\"1\",2".to_owned();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
-    let expected = "error: long.csv:11001: this line has 3 cells, expected 2\nhint: put \"quotes\" around a cell \
+    assert_eq!(shell(&server, path, "kvcli import long.csv").0, 8);
+    assert_eq!(printed(&server, path, "kvcli list"), "");
+
+    let expected = "error: standard input:11001: this line has 3 cells, expected 2\nhint: put \"quotes\" around a cell \
          that contains the separator; after fixing the error, continue with --skip 11000\n";
-    assert_eq!(shell(&server, path, "kvcli import long.csv"), (8, String::new(), expected.to_owned()));
+    assert_eq!(shell(&server, path, "cat long.csv | kvcli import -"), (8, String::new(), expected.to_owned()));
     assert_eq!(printed(&server, path, "kvcli list | wc -l").trim(), "11000");
+
+    // Another format could also change the keys that are already imported.
+    let (_, _, stderr) = shell(&server, path, "sed 's/^k11000,.*/k11000, x/' long.csv | kvcli import -");
+    assert!(
+        stderr.contains("--format csv; then import the whole file again") && !stderr.contains("--skip"),
+        "{stderr}"
+    );
 
     lines[11_000] = "k11000,11000".to_owned();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
     let response = printed(&server, path, "kvcli import long.csv --skip 11000 --json");
     assert!(response.contains("\"created\":1000,"), "{response}");
-    assert_eq!(printed(&server, path, "kvcli get k11999"), "11999");
+    assert_eq!(printed(&server, path, "kvcli get k11000"), "11000");
 }
 
 #[test]
@@ -272,39 +272,6 @@ fn comments_blank_lines_and_trailing_separators_are_ignored() {
         for command in ["set --from", "import"] {
             printed(&server, path, &format!("kvcli delete --all --yes && kvcli {command} {name}"));
             assert_eq!(stored(&server, path), "A\ta,b\nB\t2\n", "{command} {name}");
-        }
-    }
-}
-
-#[test]
-fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
-    let server = Server::start();
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path();
-
-    // `kvcli get` never writes CRLF, so these TSV files cannot be its output.
-    for (name, text, cause, readings) in [
-        (
-            "a.tsv",
-            "dir\tC:\\temp\\new\r\n",
-            "Windows path",
-            [("csv", "dir\tC:\\\\temp\\\\new\n"), ("tsv", "dir\tC:\\temp\\new\n")],
-        ),
-        ("a.tsv", "\"name\"\t\"Ada\"\r\n", "in quotes", [("csv", "name\tAda\n"), ("tsv", "\"name\"\t\"Ada\"\n")]),
-        ("a.tsv", "a\t\"\"\"x\"\"\"\r\n", "quoting", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
-        ("a.txt", "HOSTS=a,b\n", ".env file or CSV", [("csv", "HOSTS=a\tb\n"), ("env", "HOSTS\ta,b\n")]),
-    ] {
-        fs::write(path.join(name), text).unwrap();
-        for (command, (format, expected)) in ["set --from", "import"].into_iter().zip(readings) {
-            let (code, _, stderr) = shell(&server, path, &format!("kvcli {command} {name}"));
-            assert!(code == 8 && stderr.contains(cause) && stderr.contains(&format!("--format {format}")), "{stderr}");
-
-            assert_eq!(printed(&server, path, "kvcli list"), "");
-            printed(&server, path, &format!("kvcli {command} {name} --format {format}"));
-            assert_eq!(
-                printed(&server, path, "kvcli get -o tsv -k \"$(kvcli list)\"; kvcli delete --all --yes"),
-                expected
-            );
         }
     }
 }
@@ -337,32 +304,4 @@ fn env_output_is_read_back_by_kvcli_and_by_a_shell() {
     let (code, output, stderr) = shell(&server, path, "kvcli set -k V9 --value-b64 AA== && kvcli get V0,V9 -o env");
     assert!(code == 8 && output.is_empty() && stderr.contains("the value of `V9`"), "{stderr}");
     assert_eq!(shell(&server, path, "kvcli list -o env").0, 2);
-}
-
-#[test]
-fn relative_paths_quoted_rows_and_comments_are_not_stored_by_mistake() {
-    let server = Server::start();
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path();
-
-    for (name, text, cause) in [
-        ("a.tsv", "a\t.\\temp\n", "Windows path"),
-        ("a.tsv", "a\t..\\new\n", "Windows path"),
-        ("a.tsv", "a\t%APP_DATA%\\temp\n", "Windows path"),
-        ("a.tsv", "name\tcount\n\"a\"\t\"1\"\n\"b\"\t\"2\"\n", "in quotes"),
-        ("a.csv", "#exported, by hand\na,1\n", "looks like a comment"),
-        ("a.txt", "#exported,today\na,1\n", "looks like a comment"),
-    ] {
-        fs::write(path.join(name), text).unwrap();
-        let (code, _, stderr) = shell(&server, path, &format!("kvcli import {name}"));
-        assert!(code == 8 && stderr.contains(cause), "{text:?}: {stderr}");
-    }
-    assert_eq!(printed(&server, path, "kvcli list"), "");
-
-    fs::write(path.join("a.csv"), "#f00,red\n#00f,blue\n").unwrap();
-    fs::write(path.join("a.tsv"), "a\t.\\\\temp\n").unwrap();
-    assert_eq!(
-        printed(&server, path, "kvcli import a.csv && kvcli import a.tsv && kvcli get '#f00,a' -o raw"),
-        r"red.\temp"
-    );
 }

@@ -21,7 +21,7 @@ pub fn read_text(path: &Path) -> Result<String, FileError> {
     let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
 
     if text.contains("B\0E\0G\0I\0N") {
-        return Err(FileError::new(path, "it mixes UTF-8 and UTF-16: save each part as UTF-8, then join them again"));
+        return Err(FileError::new(path, "it has UTF-16 without a byte order mark: save each of its parts as UTF-8"));
     }
     if matches!(bytes[..], [0x30, 0x2e | 0x77 | 0x80..=0x83, ..]) && !text.contains(BEGIN) {
         let file = quote(path);

@@ -1,15 +1,14 @@
 //! Decodes text files saved by editors, shells and spreadsheets: UTF-8 with an optional byte order mark (BOM), and
-//! UTF-16 with a BOM. Other recognized formats are reported by name.
+//! UTF-16 with a BOM.
+
+use encoding_rs::{Encoding, UTF_8};
 
 /// The reason why input cannot be read as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// The input has a recognized but unsupported encoding.
-    #[error("encoded in {0}: save it as UTF-8")]
-    Encoding(&'static str),
-    /// The input is an archive or is compressed.
-    #[error("the file is {0}")]
-    Packed(&'static str),
+    /// The input has a NUL byte, as binary files and UTF-16 without a BOM do.
+    #[error("expected text, found a NUL byte: save the file as UTF-8")]
+    Nul,
     /// The input has classic Mac OS line endings, and would be read as a single line.
     #[error("the lines end with CR only: save the file with LF or CRLF line endings")]
     OnlyCr,
@@ -24,108 +23,39 @@ pub enum NotText {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
-    /// The input is UTF-8 or raw bytes, and is passed through unchanged.
-    AsItIs,
-    Utf16LittleEndian,
-    Utf16BigEndian,
-}
-
-/// The recognized BOMs and magic numbers. A longer entry must precede any entry that is a prefix of it.
-const MARKS: [(&[u8], Result<Encoding, NotText>); 7] = [
-    (b"PK\x03\x04", Err(NotText::Packed("a ZIP archive, perhaps a spreadsheet: save it as CSV"))),
-    (b"\x1f\x8b\x08", Err(NotText::Packed("compressed: decompress it with `gunzip`"))),
-    (b"\xff\xfe\0\0", Err(NotText::Encoding("UTF-32"))),
-    (b"\0\0\xfe\xff", Err(NotText::Encoding("UTF-32"))),
-    (b"\xef\xbb\xbf", Ok(Encoding::AsItIs)),
-    (b"\xff\xfe", Ok(Encoding::Utf16LittleEndian)),
-    (b"\xfe\xff", Ok(Encoding::Utf16BigEndian)),
-];
-
-/// An incremental text decoder.
-#[derive(Debug, Default)]
-pub struct Decoder {
-    /// The detected encoding, or `None` until enough bytes have arrived.
-    encoding: Option<Encoding>,
-    /// Buffered bytes that cannot be decoded without more input.
-    rest: Vec<u8>,
-}
-
-impl Decoder {
-    /// Decodes the next chunk and strips any BOM. `is_end` marks the last chunk. Fails for an unsupported encoding or
-    /// invalid UTF-16.
-    pub fn decode(&mut self, piece: &[u8], is_end: bool) -> Result<Vec<u8>, NotText> {
-        self.rest.extend_from_slice(piece);
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None => {
-                let is_open = |(mark, _): &(&[u8], _)| mark.len() > self.rest.len() && mark.starts_with(&self.rest);
-                if !is_end && MARKS.iter().any(is_open) {
-                    return Ok(Vec::new());
-                }
-                let (encoding, mark_bytes) = detect_encoding(&self.rest)?;
-                self.rest.drain(..mark_bytes);
-                *self.encoding.insert(encoding)
-            }
-        };
-
-        let unit = match encoding {
-            Encoding::AsItIs => return Ok(std::mem::take(&mut self.rest)),
-            Encoding::Utf16LittleEndian => u16::from_le_bytes,
-            Encoding::Utf16BigEndian => u16::from_be_bytes,
-        };
-
-        let mut units: Vec<u16> = self.rest.as_chunks().0.iter().map(|bytes| unit(*bytes)).collect();
-        // Hold back a trailing high surrogate until the rest of the pair arrives.
-        units.pop_if(|last| !is_end && (0xd800..0xdc00).contains(last));
-        self.rest.drain(..units.len() * 2);
-
-        if is_end && !self.rest.is_empty() {
-            return Err(NotText::BrokenUtf16);
-        }
-        String::from_utf16(&units).map(String::into_bytes).map_err(|_| NotText::BrokenUtf16)
-    }
-}
-
-/// Detects the encoding from the first bytes, and returns it with the length of its BOM.
-fn detect_encoding(bytes: &[u8]) -> Result<(Encoding, usize), NotText> {
-    if let Some((mark, encoding)) = MARKS.iter().find(|(mark, _)| bytes.starts_with(mark)) {
-        return encoding.map(|encoding| (encoding, mark.len()));
-    }
-    match bytes {
-        // This could be UTF-16 without a BOM, or short NUL-terminated keys. A wrong guess would change the keys, so
-        // reject it.
-        [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => {
-            Err(NotText::Encoding("UTF-16 without a byte order mark"))
-        }
-        _ => Ok((Encoding::AsItIs, 0)),
-    }
-}
-
-/// Decodes a complete input with [`Decoder::decode`].
+/// Converts UTF-16 to UTF-8, and strips the BOM. All other bytes are unchanged, even if they are not UTF-8.
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, NotText> {
-    Decoder::default().decode(bytes, true)
+    match Encoding::for_bom(bytes) {
+        Some((utf16, bom_bytes)) if utf16 != UTF_8 => {
+            let text = utf16.decode_without_bom_handling_and_without_replacement(&bytes[bom_bytes..]);
+            Ok(text.ok_or(NotText::BrokenUtf16)?.into_owned().into_bytes())
+        }
+        _ => Ok(strip_bom(bytes).to_vec()),
+    }
 }
 
-/// Strips a UTF-8 BOM without copying. Fails for other recognized encodings, including UTF-16.
-pub fn strip_bom(bytes: &[u8]) -> Result<&[u8], NotText> {
-    match detect_encoding(bytes)? {
-        (Encoding::AsItIs, mark_bytes) => Ok(&bytes[mark_bytes..]),
-        _ => Err(NotText::Encoding("UTF-16")),
-    }
+/// Strips a UTF-8 BOM.
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// Checks that the bytes are UTF-8.
+pub fn utf8(bytes: &[u8]) -> Result<&str, NotText> {
+    str::from_utf8(bytes)
+        .map_err(|error| NotText::NotUtf8 { line: bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count() })
 }
 
 /// Decodes a complete input and requires the result to be valid UTF-8, as JSON, CSV and configuration files must be.
 pub fn decode_utf8(bytes: &[u8]) -> Result<String, NotText> {
-    String::from_utf8(decode(bytes)?).map_err(|error| {
-        let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        NotText::NotUtf8 { line: before.iter().filter(|byte| **byte == b'\n').count() + 1 }
-    })
+    utf8(&decode(bytes)?).map(str::to_owned)
 }
 
-/// Rejects text with CR-only line endings, which `lines` cannot split.
-pub fn check_line_ends(text: &[u8]) -> Result<(), NotText> {
+/// Rejects input that [`lines`] would split without noticing that it is not a list of lines.
+pub fn check_lines(text: &[u8]) -> Result<(), NotText> {
+    if text.contains(&0) {
+        return Err(NotText::Nul);
+    }
+
     let line = text.strip_suffix(b"\r").unwrap_or(text);
     if line.contains(&b'\r') && !text.contains(&b'\n') { Err(NotText::OnlyCr) } else { Ok(()) }
 }
@@ -147,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_is_independent_of_encoding_and_chunk_size() {
+    fn decoding_is_independent_of_the_encoding() {
         let text = "grüße 🦀\r\n";
         for saved in [
             text.as_bytes().to_vec(),
@@ -156,13 +86,6 @@ mod tests {
             utf16(&format!("\u{feff}{text}"), u16::to_be_bytes),
         ] {
             assert_eq!(decode(&saved).unwrap(), text.as_bytes());
-            for size in 1..5 {
-                let mut decoder = Decoder::default();
-                let mut read: Vec<u8> =
-                    saved.chunks(size).flat_map(|piece| decoder.decode(piece, false).unwrap()).collect();
-                read.extend(decoder.decode(b"", true).unwrap());
-                assert_eq!(read, text.as_bytes(), "{size}");
-            }
         }
     }
 
@@ -175,28 +98,10 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_formats_are_identified() {
-        let utf32 = Err(NotText::Encoding("UTF-32"));
-        let unmarked = Err(NotText::Encoding("UTF-16 without a byte order mark"));
-        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), utf32);
-        assert_eq!(decode(b"\0\0\xfe\xff\0\0\0a"), utf32);
-
-        for text in ["ab", "\u{fc}ber"] {
-            for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
-                assert_eq!(decode(&utf16(text, bytes_of)), unmarked);
-            }
-        }
-
-        assert!(matches!(decode(b"PK\x03\x04.."), Err(NotText::Packed(_))));
-
-        assert_eq!(check_line_ends(b"a\rb\r"), Err(NotText::OnlyCr));
-        assert_eq!(
-            [check_line_ends(b"a\r"), check_line_ends(b"a\rb\r\n"), check_line_ends(b"")],
-            [Ok(()), Ok(()), Ok(())]
-        );
-
-        assert_eq!(strip_bom(b"\xef\xbb\xbf{}"), Ok(&b"{}"[..]));
-        assert_eq!(strip_bom(b"\xff\xfe{\0}\0"), Err(NotText::Encoding("UTF-16")));
+    fn invalid_text_is_rejected() {
+        assert_eq!(check_lines(&utf16("ab", u16::to_le_bytes)), Err(NotText::Nul));
+        assert_eq!(check_lines(b"a\rb\r"), Err(NotText::OnlyCr));
+        assert_eq!([check_lines(b"a\r"), check_lines(b"a\rb\r\n"), check_lines(b"")], [Ok(()), Ok(()), Ok(())]);
 
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::BrokenUtf16));
         assert_eq!(decode(b"\xff\xfe\0\xd8"), Err(NotText::BrokenUtf16), "unpaired surrogate");

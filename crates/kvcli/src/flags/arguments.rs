@@ -195,7 +195,7 @@ pub(crate) struct Import {
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub(crate) format: Option<FileFormat>,
 
-    /// Treat the first CSV line as data, even if it looks like a header
+    /// Treat the first row of CSV or TSV as data, even if it looks like a header or a title
     #[arg(long)]
     pub(crate) no_header: bool,
 
@@ -296,7 +296,7 @@ pub(crate) struct Set {
     #[arg(long, value_name = "FORMAT", value_enum, requires = "from")]
     pub(crate) format: Option<FileFormat>,
 
-    /// Treat the first CSV line as data, even if it looks like a header
+    /// Treat the first row of CSV or TSV as data, even if it looks like a header or a title
     #[arg(long, requires = "from")]
     pub(crate) no_header: bool,
 
@@ -356,7 +356,7 @@ pub(crate) enum FileFormat {
     Csv,
     /// One line per key, as `get` prints it: key, tab, value; escapes: \t \n \r \\ \xHH
     Tsv,
-    /// The request body of /v1/mset: {"items":[{"key":"a","value":"1"}]}
+    /// An object with a property for each key, the output of `get --json`, or the request body of /v1/mset
     Json,
     /// One JSON object per line, as `get -o ndjson` prints it: {"key":"a","value":"1"}
     Ndjson,

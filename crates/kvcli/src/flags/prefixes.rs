@@ -111,7 +111,7 @@ pub(crate) struct Diff {
     #[arg(long, value_name = "FORMAT", value_enum, requires = "file")]
     pub(crate) format: Option<FileFormat>,
 
-    /// Treat the first CSV line as data, even if it looks like a header
+    /// Treat the first row of CSV or TSV as data, even if it looks like a header or a title
     #[arg(long, requires = "file")]
     pub(crate) no_header: bool,
 }

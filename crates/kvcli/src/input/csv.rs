@@ -1,17 +1,18 @@
 //! Reads CSV files as spreadsheets and databases write them. Detects the delimiter, the header and the column order,
-//! and rejects ambiguous files with a hint. The `csv` crate parses the cells.
+//! and rejects ambiguous files with a hint.
 
-use std::io::Read;
+use std::io::BufRead;
 
-use csv::{ByteRecord, Reader, ReaderBuilder};
+use csv_core::{ReadFieldResult, ReaderBuilder};
 use kvd_client::{ContentType, Set};
 use kvd_rest::ttl;
-use kvd_types::text::lines;
 
-use super::item::{Item, NOT_UTF8, bad, format_by_name, is_comment};
+use super::item::{FileOptions, Item, Items, bad, format_by_name, heading, is_comment, line_text, too_long};
 use super::key;
+use super::reader::Input;
 use crate::exit::Failure;
 use crate::flags::FileFormat;
+use crate::spreadsheet::{is_header, is_heading, is_one_of, unquote};
 
 /// The meaning of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,32 +26,97 @@ enum Field {
 const FIELDS: [(&str, Field); 4] =
     [("key", Field::Key), ("value", Field::Value), ("ttl", Field::Ttl), ("content_type", Field::ContentType)];
 
-/// The supported delimiters and their names in messages.
-const DELIMITERS: [(u8, &str); 3] = [(b',', ","), (b';', ";"), (b'\t', "TAB")];
+const DELIMITERS: [u8; 3] = *b",;\t";
 
-/// A sentinel appended to the input. If a quote is left open, the sentinel ends up inside a cell. Its line is not UTF-8, so
-/// no valid file has it.
-const END: &[u8] = b"\n\xff\0\xfe\n";
+const COLUMNS: &str = "the supported columns are key, value, ttl and content_type; remove any others";
+const QUOTE_CELLS: &str = "put \"quotes\" around a cell that contains the separator";
 
-const NUL_HINT: &str =
-    "remove the NUL bytes with `tr -d '\\000' < FILE > NEW_FILE`, or write binary values as NDJSON with value_b64";
+/// The bound on a row. It allows for the largest value of a default server.
+const ROW_BYTES_MAX: usize = 128 << 20;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Layout {
-    pub(super) delimiter: u8,
+/// The number of rows from which the layout is detected.
+const SAMPLE_ROWS: usize = 1_000;
+
+struct Layout {
+    delimiter: u8,
     columns: Vec<Field>,
-    /// The number of non-empty lines before the first pair.
-    lines_before: usize,
-    pub(super) has_header: bool,
+    /// The number of non-empty rows before the first pair.
+    rows_before: usize,
 }
 
-fn reader<R: Read>(text: R, delimiter: u8) -> Reader<R> {
-    ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(text)
+/// A row, whose cells still have their quotes.
+#[derive(Default)]
+struct Row {
+    location: String,
+    cells: Vec<String>,
 }
 
-fn field(cell: &[u8]) -> Option<Field> {
-    let is_named = |(name, _): &&(&str, Field)| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
-    FIELDS.iter().find(is_named).map(|(_, field)| *field)
+impl Row {
+    /// Counts the cells. Trailing empty cells beyond the expected number of columns come from trailing separators.
+    fn width(&self, columns: usize) -> usize {
+        let last = (columns..self.cells.len()).rfind(|column| !is_empty(&self.cells[*column]));
+        last.map_or(self.cells.len().min(columns), |last| last + 1)
+    }
+}
+
+fn is_empty(cell: &str) -> bool {
+    matches!(cell.trim(), "" | "\"\"")
+}
+
+/// Returns the rows that are not blank. `csv_core` finds where each cell ends. Its own text of a cell is not used, because that
+/// does not show whether the cell was quoted, or whether the quotes were closed.
+fn rows(
+    file: String,
+    mut text: impl BufRead,
+    delimiter: u8,
+    bytes_max: usize,
+) -> impl Iterator<Item = Result<Row, Failure>> {
+    let mut parser = ReaderBuilder::new().delimiter(delimiter).build();
+    let mut unused = vec![0; 8 << 10];
+    let mut line = 1;
+
+    let mut next_row = move || {
+        // The blank lines before a row are not part of it.
+        let mut row = Row::default();
+        while let Some(&byte @ (b'\r' | b'\n')) = text.fill_buf().map_err(|error| bad(&file, error))?.first() {
+            line += usize::from(byte == b'\n');
+            text.consume(1);
+        }
+        row.location = format!("{file}:{line}");
+
+        let mut cell = Vec::new();
+        let mut row_bytes = 0;
+        loop {
+            let input = text.fill_buf().map_err(|error| bad(&file, error))?;
+            let (result, read, _) = parser.read_field(input, &mut unused);
+            row_bytes += read + size_of::<String>();
+            if row_bytes > bytes_max {
+                return Err(too_long(&row.location, "row", bytes_max).hint("check it for an unclosed quote"));
+            }
+            cell.extend_from_slice(&input[..read]);
+            text.consume(read);
+
+            match result {
+                ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
+                ReadFieldResult::End => return Ok(None),
+                ReadFieldResult::Field { record_end } => {
+                    line += cell.split(|byte| *byte == b'\n').count() - 1;
+                    // The last byte is the separator or the line ending, except at the end of the file.
+                    cell.pop_if(|_| read > 0);
+                    row.cells.push(line_text(&row.location, std::mem::take(&mut cell))?);
+                    if record_end {
+                        return Ok(Some(row));
+                    }
+                }
+            }
+        }
+    };
+    let is_blank = |row: &Row| row.cells.iter().all(|cell| is_empty(cell));
+    std::iter::from_fn(move || next_row().transpose()).filter(move |row| !row.as_ref().is_ok_and(is_blank))
+}
+
+fn field(cell: &str) -> Option<Field> {
+    FIELDS.iter().find(|(name, _)| is_one_of(&[name], cell)).map(|(_, field)| *field)
 }
 
 /// Returns the delimiter if `line` is an Excel directive such as `sep=;`.
@@ -65,159 +131,94 @@ fn declared_delimiter(line: &[u8]) -> Option<u8> {
     }
 }
 
-/// Returns whether this first line identifies CSV: a `sep=` directive, or a tab-separated header.
-pub(super) fn is_csv_start(line: &[u8]) -> bool {
-    let names = line.trim_ascii_end();
-    declared_delimiter(line).is_some()
-        || (names.contains(&b'\t') && names.split(|byte| *byte == b'\t').all(|cell| field(cell).is_some()))
-}
-
-impl Layout {
-    /// Whether every row has a space after its first separator, as in `name, Ada`.
-    pub(super) fn has_padding(&self, head: &[u8]) -> bool {
-        let rows = reader(head, self.delimiter).into_byte_records().map_while(Result::ok);
-        let mut rows = rows.filter(|row| !is_blank(row)).skip(self.lines_before).peekable();
-        rows.peek().is_some() && rows.all(|row| row.get(1).is_none_or(|cell| cell.starts_with(b" ")))
-    }
-}
-
-/// Whether a row is a blank line or an empty spreadsheet row.
-fn is_blank(row: &ByteRecord) -> bool {
-    row.as_slice().is_empty() || (row.len() == 1 && row[0].trim_ascii().is_empty())
-}
-
-/// Counts the cells of a row. Trailing empty cells beyond the expected number of columns are not counted, because they
-/// come from trailing commas.
-fn width(row: &ByteRecord, columns: usize) -> usize {
-    (columns..row.len()).rfind(|column| !row[*column].is_empty()).map_or(row.len().min(columns), |last| last + 1)
-}
-
-/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a key-value pair. Keys such
-/// as `#ff0000` are accepted if every line starts with a comment marker and the first line contains no space.
-pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
-    let mut rows = lines(head).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
-    if rows.next().is_some_and(|first| is_comment(first) && (first.contains(&b' ') || !rows.all(is_comment))) {
-        return Err(bad(file, "the first line looks like a comment, but CSV has no comments")
-            .hint("remove the line, or use --format csv to store it as a pair"));
-    }
-    Ok(())
-}
-
-/// Detects the layout from the start of a file. `is_whole` is true if `head` is the entire file.
-pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -> Result<Layout, Failure> {
-    let start = head.trim_ascii_start();
-    let is_object = |line: &[u8]| matches!(line, [b'{', b'"', first, ..] if first.is_ascii_alphabetic());
-    if start.starts_with(b"{\"") || start.starts_with(b"[{") || lines(head).any(is_object) {
-        return Err(bad(file, "this is JSON").hint("use --format ndjson, or --format json for a single document"));
-    }
-
+/// Detects the layout from the start of a file.
+fn layout(input: &Input, options: FileOptions) -> Result<Layout, Failure> {
+    let Input { file, head, .. } = input;
     let declared = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(declared_delimiter);
-    let skipped = usize::from(declared.is_some());
+    let rows_before = usize::from(declared.is_some());
     let is_tsv = format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
     let declared = declared.or(is_tsv.then_some(b'\t'));
 
-    let rows = |delimiter| {
-        let mut rows: Vec<ByteRecord> = reader(head, delimiter).into_byte_records().map_while(Result::ok).collect();
-        // The last line of `head` may be truncated.
-        rows.truncate(if is_whole { rows.len() } else { rows.len().saturating_sub(1).max(1) });
-        rows.into_iter().filter(|row| !is_blank(row)).skip(skipped)
-    };
-    let pairs = |delimiter| Layout {
-        delimiter,
-        columns: vec![Field::Key, Field::Value],
-        lines_before: skipped,
-        has_header: false,
-    };
-    if rows(b',').next().is_none() {
-        return Ok(pairs(b','));
+    let mut samples = Vec::new();
+    for delimiter in declared.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]) {
+        let sample = rows(file.clone(), &head[..], delimiter, ROW_BYTES_MAX).skip(rows_before).take(SAMPLE_ROWS);
+        let mut sample: Vec<Row> = sample.collect::<Result<_, _>>()?;
+        // The head may end inside a quoted cell.
+        if !input.is_whole() && sample.len() > 1 {
+            sample.pop();
+        }
+        // With another delimiter, an empty row such as `;;` would look like data.
+        sample.retain(|row| row.cells.iter().any(|cell| cell.contains(|c| !",;\t \"".contains(c))));
+        samples.push((delimiter, sample));
     }
 
-    // Skip rows that contain only delimiters, such as `;;`, when finding the first row. Parsed with another delimiter,
-    // such a row would look like data.
-    let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
-    let first = |delimiter| rows(delimiter).find(has_text).unwrap_or_default();
-    // Use the delimiter that splits the first line into the most cells.
-    let widest = DELIMITERS
-        .iter()
-        .max_by_key(|(delimiter, _)| first(*delimiter).len())
-        .expect(
-            "the list of delimiters is \
-         not empty",
-        )
-        .0;
-    let widest = declared.unwrap_or(widest);
+    let first_width = |sample: &[Row]| sample.first().map_or(0, |row| row.cells.len());
+    let widest = samples.iter().max_by_key(|(_, sample)| first_width(sample)).expect("there is a delimiter");
+    let pairs = |delimiter| Layout { delimiter, columns: vec![Field::Key, Field::Value], rows_before };
+    let Some(first) = widest.1.first() else { return Ok(pairs(widest.0)) };
 
-    let mut names = first(widest);
-    names.truncate(width(&names, 2));
-    let fields: Vec<Option<Field>> = names.iter().map(field).collect();
-    let has = |wanted| fields.contains(&Some(wanted));
-    let is_header = fields.iter().all(Option::is_some) || (has(Field::Key) && has(Field::Value));
-    if !no_header && names.len() > 1 && is_header {
-        let columns = columns(&format!("{file}:{}", skipped + 1), &names, &fields)?;
-        return Ok(Layout { delimiter: widest, columns, lines_before: skipped + 1, has_header: true });
-    }
-
-    if !no_header {
-        for (delimiter, _) in &DELIMITERS {
-            let is_header = |row: &ByteRecord| {
-                [Field::Key, Field::Value].iter().all(|name| row.iter().any(|cell| field(cell) == Some(*name)))
-            };
-            if rows(*delimiter).any(|row| is_header(&row)) {
-                return Err(bad(file, "found a header with `key` and `value` below the first line")
-                    .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
-            }
+    if !options.no_header {
+        let names = &first.cells[..first.width(2)];
+        if is_header(names) || names.len() > 1 && names.iter().all(|name| field(name).is_some()) {
+            return Ok(Layout {
+                delimiter: widest.0,
+                columns: columns(&first.location, names)?,
+                rows_before: rows_before + 1,
+            });
+        }
+        if let Some(header) = samples.iter().flat_map(|(_, sample)| sample).find(|row| is_header(&row.cells)) {
+            return Err(bad(&header.location, "found a header with `key` and `value` below the first line")
+                .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
         }
     }
 
-    if declared.is_some() {
-        return Ok(pairs(widest));
-    }
-
-    let is_pairs = |(delimiter, _): &&(u8, &str)| rows(*delimiter).all(|row| width(&row, 2) == 2);
-    let possible: Vec<_> = DELIMITERS.iter().filter(is_pairs).collect();
-    match possible[..] {
-        [(delimiter, _)] => Ok(pairs(*delimiter)),
+    let is_pairs = |(_, sample): &&(u8, Vec<Row>)| sample.iter().all(|row| row.width(2) == 2);
+    match samples.iter().filter(is_pairs).collect::<Vec<_>>()[..] {
+        [(delimiter, sample)] => reject_title(sample, options).map(|()| pairs(*delimiter)),
         [] => {
-            let wrong = rows(widest).find(|row| width(row, 2) != 2).unwrap_or_default();
-            let line = wrong.position().map_or(1, csv::Position::line);
-            let cells = if wrong.len() == 1 { "1 cell".to_owned() } else { format!("{} cells", wrong.len()) };
-            let hint = match wrong.len() {
-                3 | 4 => format!(
-                    "the supported columns are key, value, ttl and content_type; remove any others and add a header \
-                     line: {}",
-                    header(widest, wrong.len())
-                ),
-                _ => "separate cells with , ; or TAB, and put \"quotes\" around a cell that contains the separator"
-                    .to_owned(),
+            let wrong = widest.1.iter().find(|row| row.width(2) != 2).unwrap_or(first);
+            let count = wrong.cells.len();
+            let hint = match count {
+                3 | 4 => format!("{COLUMNS} and add a header line: {}", header(widest.0, count)),
+                _ => format!("remove any title, separate cells with , ; or TAB, and {QUOTE_CELLS}"),
             };
-            Err(bad(&format!("{file}:{line}"), format!("expected 2 cells (key and value), found {cells}")).hint(hint))
+            Err(bad(&wrong.location, format!("expected 2 cells (key and value), found {count}")).hint(hint))
         }
         // Suggest the second delimiter, because a comma next to semicolons is usually a decimal comma.
-        [(_, first), (delimiter, second), ..] => Err(bad(
-            file,
-            format!(
-                "cannot determine whether the separator is {first} \
-             or {second}"
-            ),
-        )
-        .hint(format!("add a header line, such as {}", header(*delimiter, 2)))),
+        [(first, _), (second, _), ..] => {
+            let choices = format!("{} or {}", first.escape_ascii(), second.escape_ascii());
+            Err(bad(file, format!("cannot determine whether the separator is {choices}"))
+                .hint(format!("add a header line, such as {}", header(*second, 2))))
+        }
     }
 }
 
+/// Rejects a first row that is probably not a pair. A spreadsheet saves a title as a row without a value.
+fn reject_title(sample: &[Row], options: FileOptions) -> Result<(), Failure> {
+    let [Row { location, cells }, _, ..] = sample else { return Ok(()) };
+    let is_commented = |row: &Row| is_comment(row.cells[0].as_bytes());
+    // Keys such as `#ff0000` are not comments if all rows have them.
+    let has_comment = is_commented(&sample[0]) && !sample.iter().all(is_commented);
+
+    let is_title = has_comment || is_empty(&cells[1]) || is_heading(cells[0].trim_matches('"'), &cells[1]);
+    if is_title && !options.no_header { Err(heading(location)) } else { Ok(()) }
+}
+
 /// Maps the names in a header to columns.
-fn columns(location: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<Vec<Field>, Failure> {
-    if let Some(unknown) = fields.iter().position(Option::is_none) {
-        let reason = match names[unknown].trim_ascii() {
-            [] => format!("column {} has no name", unknown + 1),
-            name => format!("unknown column `{}`", String::from_utf8_lossy(name)),
-        };
-        return Err(bad(location, reason).hint(
-            "the supported columns are key, value, ttl and content_type; remove any \
-             others",
-        ));
+fn columns(location: &str, names: &[String]) -> Result<Vec<Field>, Failure> {
+    let mut columns = Vec::new();
+    for (number, name) in (1..).zip(names) {
+        match field(name) {
+            None if is_empty(name) => return Err(bad(location, format!("column {number} has no name")).hint(COLUMNS)),
+            None => return Err(bad(location, format!("unknown column `{name}`")).hint(COLUMNS)),
+            Some(_) if name.trim() != name => {
+                return Err(bad(location, "the header has spaces around its cells")
+                    .hint("remove the spaces around the separators in all lines"));
+            }
+            Some(field) => columns.push(field),
+        }
     }
 
-    let columns: Vec<Field> = fields.iter().copied().flatten().collect();
     for (name, field) in FIELDS {
         match columns.iter().filter(|column| **column == field).count() {
             0 if matches!(field, Field::Key | Field::Value) => {
@@ -241,73 +242,57 @@ fn header(delimiter: u8, columns: usize) -> String {
 }
 
 /// Returns the pairs in file order.
-pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iterator<Item = Result<Item, Failure>> {
-    let mut reader = reader(text.chain(END), layout.delimiter);
-    let mut lines_before = layout.lines_before;
-    let mut has_ended = false;
-    std::iter::from_fn(move || {
-        let mut row = ByteRecord::new();
-        while !has_ended {
-            match reader.read_byte_record(&mut row) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    has_ended = true;
-                    return Some(Err(bad(&file, error.to_string())));
-                }
-            }
-
-            let location = format!("{file}:{}", row.position().map_or(0, csv::Position::line));
-            let last_cell = row.iter().next_back().unwrap_or_default();
-            let is_end = row.len() == 1 && last_cell == END.trim_ascii();
-            if is_end || last_cell.ends_with(END) {
-                has_ended = true;
-                return (!is_end).then(|| Err(bad(&location, "unclosed quote")));
-            }
-
-            if is_blank(&row) || row.as_slice() == b"\0" {
-                continue;
-            }
-            if last_cell.ends_with(b"\0") {
-                has_ended = true;
-                return Some(Err(
-                    bad(&location, "this line ends with a NUL byte, so the file may be damaged").hint(NUL_HINT)
-                ));
-            }
-            if lines_before > 0 {
-                lines_before -= 1;
-                continue;
-            }
-            return Some(item(location, &row, &layout.columns));
-        }
-        None
-    })
+pub(super) fn items(input: Input, options: FileOptions) -> Result<Items, Failure> {
+    let Layout { delimiter, columns, rows_before } = layout(&input, options)?;
+    let rows = rows(input.file.clone(), input.into_text(), delimiter, ROW_BYTES_MAX).skip(rows_before);
+    Ok(Box::new(rows.map(move |row| item(row?, &columns, options))))
 }
 
-fn item(location: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Failure> {
-    if width(row, columns.len()) != columns.len() {
-        return Err(bad(&location, format!("this line has {} cells, expected {}", row.len(), columns.len()))
-            .hint("put \"quotes\" around a cell that contains the separator"));
+fn item(row: Row, columns: &[Field], options: FileOptions) -> Result<Item, Failure> {
+    let width = row.width(columns.len());
+    let Row { location, cells } = row;
+    if width != columns.len() {
+        return Err(bad(&location, format!("this line has {} cells, expected {}", cells.len(), columns.len()))
+            .hint(QUOTE_CELLS));
     }
-    if row.iter().any(|cell| std::str::from_utf8(cell).is_err()) {
-        return Err(bad(&location, NOT_UTF8));
+    if !options.no_header && is_header(&cells) {
+        return Err(heading(&location));
     }
 
-    let cell =
-        |wanted| columns.iter().position(|field| *field == wanted).map(|column| &row[column]).unwrap_or_default();
-    let name = cell(Field::Key);
+    let cell = |wanted| match columns.iter().position(|field| *field == wanted) {
+        Some(column) => cell_text(&location, &cells[column], options),
+        None => Ok(String::new()),
+    };
+    let name = cell(Field::Key)?;
     if name.is_empty() {
         return Err(bad(&location, "the key is empty"));
     }
-    let mut set = Set::new(key(name.to_vec()).map_err(|failure| failure.at(&location))?, cell(Field::Value).to_vec());
+    let name = key(name.into_bytes()).map_err(|failure| failure.at(&location))?;
+    let mut set = Set::new(name, cell(Field::Value)?.into_bytes());
 
-    if let Some(text) = Some(cell(Field::Ttl).trim_ascii()).filter(|text| !text.is_empty()) {
-        set.ttl = ttl::parse(&String::from_utf8_lossy(text)).map_err(|error| bad(&location, error.to_string()))?;
+    if let Some(text) = Some(cell(Field::Ttl)?.trim()).filter(|text| !text.is_empty()) {
+        set.ttl = ttl::parse(text).map_err(|error| bad(&location, error))?;
     }
-    if let Some(text) = Some(cell(Field::ContentType).trim_ascii()).filter(|text| !text.is_empty()) {
-        set.content_type = Some(ContentType::new(text).map_err(|error| bad(&location, error.to_string()))?);
+    if let Some(text) = Some(cell(Field::ContentType)?.trim()).filter(|text| !text.is_empty()) {
+        set.content_type = Some(ContentType::new(text.as_bytes()).map_err(|error| bad(&location, error))?);
     }
     Ok(Item { set, location: Some(location) })
+}
+
+fn cell_text(location: &str, cell: &str, options: FileOptions) -> Result<String, Failure> {
+    if cell.starts_with('"') {
+        return unquote(cell).ok_or_else(|| {
+            bad(location, "found an unclosed quote, or text after a closing quote")
+                .hint("put \"quotes\" around the whole cell, and double each quote inside it")
+        });
+    }
+
+    // Joined files can have a byte order mark before a key.
+    if options.format.is_none() && cell.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}') != cell {
+        return Err(bad(location, "a cell starts or ends with a space, which may or may not be part of the data")
+            .hint("remove the spaces, or keep them with \"quotes\" around the cell or with --format csv"));
+    }
+    Ok(cell.to_owned())
 }
 
 #[cfg(test)]
@@ -316,9 +301,12 @@ mod tests {
 
     use super::*;
 
+    fn open(text: &str, no_header: bool) -> Result<Items, Failure> {
+        items(Input::new("f", std::io::Cursor::new(text.to_owned()))?, FileOptions { format: None, no_header })
+    }
+
     fn read(text: &str, no_header: bool) -> Result<Vec<(String, String)>, String> {
-        let all = layout("f", text.as_bytes(), true, no_header)
-            .and_then(|layout| items("f".into(), text.as_bytes(), layout).collect::<Result<Vec<_>, _>>());
+        let all = open(text, no_header).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let pair = |item: Item| (text(item.set.key.as_bytes()), text(&item.set.value));
         all.map(|items| items.into_iter().map(pair).collect()).map_err(|failure| failure.error.unwrap().to_string())
@@ -352,20 +340,29 @@ mod tests {
 
     #[test]
     fn header_selects_ttl_and_content_type_columns() {
-        let text = "key,ttl,content_type,value\na,5m,text/plain,1\n".as_bytes();
-        let layout = layout("f", text, true, false).unwrap();
-        let item = items("f".into(), text, layout).next().unwrap().unwrap();
+        let item = open("key,ttl,content_type,value\na,5m,text/plain,1\n", false).unwrap().next().unwrap().unwrap();
         assert_eq!((item.set.ttl, item.location.as_deref()), (Ttl::Ms(300_000), Some("f:2")));
         assert_eq!(item.set.content_type, Some(ContentType::new(b"text/plain").unwrap()));
     }
 
     #[test]
+    fn a_row_has_a_bound() {
+        let second_row = |length: usize| {
+            let text = format!("a,1\nb,\"{}", "x".repeat(length));
+            rows("f".into(), text.as_bytes(), b',', 1 << 20).nth(1).unwrap().map(|row| row.cells.len())
+        };
+        assert_eq!(second_row((1 << 20) - (8 << 10)).unwrap(), 2);
+        let error = second_row(1 << 20).unwrap_err().error.unwrap();
+        assert_eq!(error.to_string(), "f:2: this row has reached the limit of 1 MiB");
+    }
+
+    #[test]
     fn suggested_header_is_accepted() {
         for (text, advised) in [("a;1;x\n", "key;value;ttl"), ("a;1,5\nb;2,5\n", "key;value")] {
-            let failure = layout("f", text.as_bytes(), true, false).unwrap_err();
+            let failure = open(text, false).err().unwrap();
             assert_eq!(failure.hint.unwrap().split('`').nth(1), Some(advised), "{text:?}");
             let whole = format!("{advised}\n{text}");
-            assert!(layout("f", whole.as_bytes(), true, false).unwrap().has_header);
+            assert!(open(&whole, false).is_ok());
         }
     }
 
@@ -376,15 +373,15 @@ mod tests {
             ("key,value,key\na,1,x\n", "f:1: duplicate column `key`"),
             ("key,,value\na,,1\n", "f:1: column 2 has no name"),
             ("key,value,\na,1,x\n", "f:2: this line has 3 cells"),
-            ("Report,\n,\nkey,value\na,1\n", "f: found a header"),
-            ("exported, by hand\n{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
+            ("Report,\n,\nkey,value\na,1\n", "f:3: found a header"),
             ("sep=,\nvalue,ttl\na,1\n", "f:2: the header has no column `key`"),
-            ("{\"key\":\"a\",\"value\":\"1\"}\n", "f: this is JSON"),
-            ("a,1,x\n", "f:1: expected 2 cells (key and value), found 3 cells"),
-            ("a,1\nb\n", "f:2: expected 2 cells (key and value), found 1 cell"),
+            ("{\"key\":\"a\",\"value\":\"1\"}\n", "f:1: found an unclosed quote, or text after"),
+            ("a,1,x\n", "f:1: expected 2 cells (key and value), found 3"),
+            ("a,1\nb\n", "f:2: expected 2 cells (key and value), found 1"),
             ("a;1,5\nb;2,5\n", "f: cannot determine whether the separator is , or ;"),
             ("key,value\na,1\nb,2,3\n", "f:3: this line has 3 cells, expected 2"),
-            ("key,value\na,1\nb,\"2\nc,3\n", "f:3: unclosed quote"),
+            ("key,value\na,1\nb,\"2\nc,3\n", "f:3: found an unclosed quote"),
+            ("key,value\r\na,\"1\r\n2\"\r\nb,\"2\r\nc,\"3\"\r\n", "f:4: found an unclosed quote"),
             ("key,value\n,1\n", "f:2: the key is empty"),
             ("key,value,ttl\na,1,5 minutes\n", "f:2: "),
         ] {

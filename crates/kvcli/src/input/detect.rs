@@ -1,148 +1,130 @@
-//! Detects the format of a file from its name and its first bytes, and recognizes well-known files that kvcli cannot read.
-//! Used only when `--format` is not given.
+//! Recognizes exports, and detects the format of other files from their names and their first lines.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use kvd_types::text::lines;
+use minicbor::Decoder;
 use serde::de::IgnoredAny;
 
-use super::item::{bad, format_by_name, is_comment};
-use super::{csv, name};
-use crate::dotenv;
+use super::item::{FileOptions, STANDARD_INPUT, bad, format_by_name, is_comment};
 use crate::exit::Failure;
 use crate::flags::FileFormat;
+use crate::{dotenv, spreadsheet};
 
-/// The hint that explains how to export a Redis server's data in a format that kvcli can import.
-pub(crate) const TAKE_REDIS_SNAPSHOT: &str =
-    "take a snapshot of the running Redis server with `redis-cli --rdb dump.rdb`, then run `kvcli import dump.rdb`";
-/// The hint that explains how to export an etcd cluster's data in a format that kvcli can import.
-pub(super) const EXPORT_ETCD: &str = "run `etcdctl get --prefix '' -w json | kvcli import -`";
-const LOAD_RESP_EXPORT: &str = "if `kvcli export --format resp` wrote the file, load it into Redis or kvd with \
-                                `redis-cli -h HOST -p PORT --pipe < FILE`";
-const EXPORT_CONSUL: &str = "run `consul kv export | kvcli import -`";
+/// The tag that can mark a file as CBOR.
+const CBOR_TAG: &[u8] = b"\xd9\xd9\xf7";
 
-/// Rejects well-known file types that kvcli cannot import, such as archives and SQLite databases, with a hint on how to
-/// convert them.
-pub(super) fn reject_unsupported(file: &str, head: &[u8]) -> Result<(), Failure> {
-    let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
-    let (kind, hint) = if is_append_only_file(head) {
-        let hint = format!("{LOAD_RESP_EXPORT}. Otherwise, {TAKE_REDIS_SNAPSHOT}");
-        ("a Redis append-only file (AOF) or a list of Redis commands", hint)
-    } else if is_append_only_manifest(head) {
-        ("the manifest of a Redis append-only directory", TAKE_REDIS_SNAPSHOT.to_owned())
-    } else if has(16, b"\xed\xda\x0c\xed") {
-        let restore = "restore it with `etcdutl snapshot restore` (`etcdctl` before 3.5) and start etcd on it";
-        ("an etcd snapshot or another bbolt database", format!("{restore}, then {EXPORT_ETCD}"))
-    } else if has(0, b"meta.json\0") {
-        ("a Consul snapshot", format!("restore it with `consul snapshot restore`, then {EXPORT_CONSUL}"))
-    } else if has(0, b"SQLite format 3\0") {
-        ("an SQLite database", "export a key column and a value column with `sqlite3 -csv`".to_owned())
-    } else if has(0, b"\xd0\xcf\x11\xe0") {
-        ("an Excel workbook or another Office document", "save it as CSV".to_owned())
-    } else if has(257, b"ustar\0") || has(257, b"ustar  \0") {
-        ("a tar archive", "extract it with `tar -xf`".to_owned())
-    } else if has(0, b"\x28\xb5\x2f\xfd") {
-        ("a file compressed with zstd", "decompress it with `zstd -d`".to_owned())
-    } else if has(0, b"\xfd7zXZ\0") {
-        ("a file compressed with xz", "decompress it with `xz -d`".to_owned())
-    } else if has(0, b"BZh") && has(4, b"1AY&SY") {
-        ("a file compressed with bzip2", "decompress it with `bzip2 -d`".to_owned())
-    } else {
-        return Ok(());
+/// Returns whether the file starts with a CBOR map. No UTF-8 text starts with these bytes.
+pub(super) fn is_cbor(head: &[u8]) -> bool {
+    matches!(head.strip_prefix(CBOR_TAG).unwrap_or(head), [0xa0..=0xbf, ..])
+}
+
+/// Returns the names in a line that is one JSON object.
+pub(super) fn json_fields(line: &[u8]) -> Option<Vec<String>> {
+    serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(line).ok().map(|fields| fields.into_keys().collect())
+}
+
+/// Returns the names in the CBOR map at the start of `head`, which may be truncated.
+fn cbor_fields(head: &[u8]) -> Option<Vec<String>> {
+    let mut decoder = Decoder::new(head.strip_prefix(CBOR_TAG).unwrap_or(head));
+    let count = decoder.map().ok()?.unwrap_or(u64::MAX);
+    let next_name = |index| {
+        if index > 0 {
+            decoder.skip().ok()?;
+        }
+        decoder.str().ok().map(str::to_owned)
     };
-
-    Err(bad(file, format!("this is {kind}, which kvcli cannot read")).hint(hint))
+    Some((0..count).map_while(next_name).collect())
 }
 
-/// Returns whether the data looks like a Redis append-only file: a RESP array of bulk strings, optionally preceded by
-/// timestamp annotations.
-fn is_append_only_file(head: &[u8]) -> bool {
-    let mut lines = lines(head).skip_while(|line| line.starts_with(b"#TS:"));
-    b"*$".iter().all(|marker| {
-        let length = lines.next().and_then(|line| line.strip_prefix(&[*marker]));
-        length.is_some_and(|digits| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit))
-    })
+/// Returns the names in the first record, if the file is an export.
+pub(super) fn export_fields(head: &[u8], options: FileOptions) -> Option<Vec<String>> {
+    let fields = match options.format {
+        None | Some(FileFormat::Cbor) if is_cbor(head) => cbor_fields(head),
+        None | Some(FileFormat::Json | FileFormat::Ndjson) => json_fields(lines(head.trim_ascii_start()).next()?),
+        _ => None,
+    };
+    fields.filter(|fields| fields.iter().any(|name| name == "kvd_export"))
 }
 
-fn is_append_only_manifest(head: &[u8]) -> bool {
-    let words: Vec<&[u8]> = lines(head).next().unwrap_or_default().split(|byte| *byte == b' ').take(5).collect();
-    matches!(words[..], [b"file", _, b"seq", _, b"type"])
+/// Returns the lines that are neither blank nor comments.
+pub(super) fn data_lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
+    lines(head).filter(|line| !line.trim_ascii().is_empty() && !is_comment(line))
 }
 
-/// Detects the format of a file that starts with `head`. Fails if two formats fit equally well.
-pub(super) fn format(path: &[u8], head: &[u8]) -> Result<FileFormat, Failure> {
-    let named = format_by_name(path);
-    if let Some(format @ (FileFormat::Tsv | FileFormat::Csv)) = named {
-        return Ok(format);
+/// Detects the format of a text file that starts with `head`. Fails if two formats fit.
+pub(super) fn format(file: &str, head: &[u8], no_header: bool) -> Result<FileFormat, Failure> {
+    // A line with a tab is a row, even if its key starts like a comment or like JSON.
+    let first = lines(head).find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
+    let is_row = first.contains(&b'\t') && json_fields(first).is_none();
+    let data = if is_row { first } else { data_lines(head).next().unwrap_or(first) };
+
+    let table = || if !no_header && has_tsv_header(file, first) { FileFormat::Csv } else { FileFormat::Tsv };
+    let is_object =
+        head.trim_ascii_start().strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""));
+    match format_by_name(file.as_bytes()) {
+        Some(FileFormat::Tsv) => return Ok(table()),
+        Some(FileFormat::Env | FileFormat::Properties) if is_object => return Ok(FileFormat::Json),
+        Some(format) => return Ok(format),
+        None => {}
     }
 
-    let mut nonblank_lines = lines(head).map(<[u8]>::trim_ascii_start).filter(|line| !line.is_empty());
-    let first = nonblank_lines.next().unwrap_or_default();
-    // A first line with a tab is a TSV row, even if its key starts like a comment.
-    let is_skipped = is_comment(first) && !first.contains(&b'\t');
-    let data = if is_skipped { nonblank_lines.find(|line| !is_comment(line)).unwrap_or(first) } else { first };
-
-    Ok(match data.first() {
-        _ if named == Some(FileFormat::Properties) && !is_json_object(head) => FileFormat::Properties,
-        // A CBOR map. No UTF-8 text starts with these bytes.
-        Some(0xa0..=0xbf) => FileFormat::Cbor,
-        Some(b'{') => match serde_json::from_slice::<BTreeMap<Cow<'_, str>, IgnoredAny>>(data) {
-            Ok(fields) if !fields.contains_key("items") => FileFormat::Ndjson,
-            Err(_) if named == Some(FileFormat::Ndjson) && data.len() > 1 => FileFormat::Ndjson,
-            _ => FileFormat::Json,
-        },
-        Some(b'[') if named != Some(FileFormat::Env) => FileFormat::Json,
-        _ => match named {
-            Some(format) => format,
-            None => format_of_text(path, head, data)?,
-        },
-    })
-}
-
-fn is_json_object(head: &[u8]) -> bool {
-    head.trim_ascii_start().strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""))
-}
-
-/// Chooses between CSV, TSV and .env. `first` is the first line that holds data.
-fn format_of_text(path: &[u8], head: &[u8], first: &[u8]) -> Result<FileFormat, Failure> {
-    if csv::is_csv_start(first) {
-        return Ok(FileFormat::Csv);
-    }
-
+    let data = String::from_utf8_lossy(data);
     let is_assignment = |line: &[u8]| dotenv::split_name(&String::from_utf8_lossy(line)).is_some();
-    let rows = || lines(head).filter(|line| !line.trim_ascii().is_empty() && !is_comment(line));
     let has_separator = |line: &[u8]| line.iter().any(|byte| b",;\t".contains(byte));
-    if is_assignment(first) && (is_quoted_assignment(first) || !rows().all(has_separator)) {
-        return Ok(FileFormat::Env);
+    if data.starts_with("sep=") && data.len() == "sep=,".len() && has_separator(data.as_bytes()) {
+        Ok(FileFormat::Csv)
+    } else if is_quoted_assignment(&data) || is_assignment(data.as_bytes()) && !data_lines(head).all(has_separator) {
+        reject_properties(file, head).map(|()| FileFormat::Env)
+    } else if is_row {
+        Ok(table())
+    } else if data.trim_start().starts_with(['{', '[']) {
+        Ok(FileFormat::Json)
+    } else if is_assignment(data.as_bytes()) && data_lines(head).all(is_assignment) {
+        Err(bad(file, "cannot determine whether this is a .env file or CSV")
+            .hint("use --format env if each key ends at the =, or --format csv if it ends at the comma or semicolon"))
+    } else if data.is_empty() || has_separator(data.as_bytes()) {
+        Ok(FileFormat::Csv)
+    } else {
+        Err(bad(file, "cannot determine the format, because the first line is not a key with a value").hint(
+            "remove any title, or add --format. If the file has Redis commands, load it with `redis-cli --pipe < FILE`",
+        ))
     }
-    if lines(head).find(|line| line.ends_with(first)).is_some_and(|line| line.contains(&b'\t')) {
-        return Ok(FileFormat::Tsv);
-    }
-    if is_assignment(first) && rows().all(is_assignment) {
-        return Err(bad(&name(path), "cannot determine whether this is a .env file or CSV")
-            .hint("use --format env if each key ends at the =, or --format csv if it ends at the comma or semicolon"));
-    }
-    Ok(FileFormat::Csv)
+}
+
+/// Returns whether the first line shows that a file with tabs comes from a spreadsheet.
+fn has_tsv_header(file: &str, line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line);
+    let cells: Vec<&str> = line.split('\t').collect();
+    // `get` prints the pair `key`, `value` into a pipe like any other.
+    let may_be_pair = file == STANDARD_INPUT && cells == ["key", "value"];
+    line == "sep=\t" || spreadsheet::is_header(&cells) && !may_be_pair
 }
 
 /// Whether the line is an assignment whose value is in quotes, which may close on a later line.
-fn is_quoted_assignment(line: &[u8]) -> bool {
-    let line = String::from_utf8_lossy(line);
-    let Some((_, value)) = dotenv::split_name(&line) else { return false };
+fn is_quoted_assignment(line: &str) -> bool {
+    let Some((_, value)) = dotenv::split_name(line) else { return false };
     let Some(quote) = value.chars().next().filter(|c| matches!(c, '\'' | '"')) else { return false };
-    !value[1..].contains(quote) || dotenv::parse(&line).is_ok()
+    !value[1..].contains(quote) || dotenv::parse(line).all(|entry| entry.is_ok())
+}
+
+/// Rejects assignments that Java would read differently, if a dot in the name shows that they are not shell variables.
+fn reject_properties(file: &str, head: &[u8]) -> Result<(), Failure> {
+    let differs = |(name, value): (&str, &str)| name.contains('.') && value.contains(['\\', '"', '\'', '#']);
+    if data_lines(head).any(|line| dotenv::split_name(&String::from_utf8_lossy(line)).is_some_and(differs)) {
+        return Err(bad(file, "cannot determine whether this is a .env file or a Java properties file")
+            .hint("use --format env or --format properties"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
     fn detects_the_format_by_name_then_by_content() {
-        use FileFormat::{Csv, Env, Ndjson, Tsv};
+        use FileFormat::{Csv, Env, Json, Ndjson, Tsv};
         for (path, text, expected) in [
             ("dir/.env", "HOSTS=a,b\n", Some(Env)),
             (".env.local", "HOSTS=a,b\n", Some(Env)),
@@ -155,18 +137,12 @@ mod tests {
             ("-", "a=b\t1\n", Some(Tsv)),
             ("-", "a=\"b\"\t1\n", Some(Tsv)),
             ("-", "#a\t1\n{b}\t2\n", Some(Tsv)),
-            ("-", "# exported, by hand\n{\"key\":\"a\",\"value\":\"1\"}\n", Some(Ndjson)),
+            ("-", "[{u7}]\t1\n", Some(Tsv)),
+            ("-", "{\"a\":\t1}\n", Some(Json)),
+            ("-", "# exported, by hand\n{\"key\":\"a\",\"value\":\"1\"}\n", Some(Json)),
             ("a.jsonl", "exported, by hand\n", Some(Ndjson)),
         ] {
-            assert_eq!(format(path.as_bytes(), text.as_bytes()).ok(), expected, "{path}: {text:?}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn only_assignments_are_ambiguous(text in "(A=|[é'\"\\\\#{,*$1 \t\r\n]){0,12}") {
-            let _ = reject_unsupported("f", text.as_bytes());
-            prop_assert!(format(b"-", text.as_bytes()).is_ok() || text.contains('='));
+            assert_eq!(format(path, text.as_bytes(), false).ok(), expected, "{path}: {text:?}");
         }
     }
 }

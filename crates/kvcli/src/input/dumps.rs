@@ -1,7 +1,7 @@
 //! Reads the JSON documents of other stores: Consul and etcd (from their command-line clients or HTTP APIs), and wrangler's
 //! bulk files. Metadata that kvd cannot store is reported in a note.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use base64::engine::general_purpose::STANDARD;
 use base64::{DecodeError, Engine as _};
@@ -10,64 +10,65 @@ use kvd_types::Ttl;
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
-use super::detect::EXPORT_ETCD;
 use super::item::{Item, Items, bad};
 use super::json::check_syntax;
 use super::omitted::Partial;
 use super::{Files, key};
+use crate::escape::escape;
 use crate::exit::Failure;
 use crate::flags::FileFormat;
 
-const LINE_BREAKS: [char; 2] = ['\r', '\n'];
+const EXPORT_ETCD: &str = "run `etcdctl get --prefix '' -w json | kvcli import -`";
 
-/// The kind of JSON dump, detected from the start of the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dump {
-    Etcd,
-    /// A JSON array exported by Consul or by Cloudflare's wrangler tool. Unless the user has named the format, the fields of
-    /// the items show which tool wrote it.
-    List(Option<FileFormat>),
-    /// A list of keys without values, as Consul returns for `?keys`.
-    KeyNames,
+/// The times from 2001 to 5138. A number outside them is a duration, or is not in seconds.
+const EXPIRATIONS_S: std::ops::Range<u64> = 1_000_000_000..100_000_000_000;
+
+/// Returns whether a JSON document is a list, or a response of etcd.
+pub(super) fn is_dump(text: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Response {
+        #[serde(rename = "header")]
+        _header: BTreeMap<String, IgnoredAny>,
+    }
+    is_list(text) || serde_json::from_str::<Response>(text).is_ok()
 }
 
-impl Dump {
-    pub(super) fn of(text: &[u8]) -> Option<Dump> {
-        let head: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
-        // An etcd response normally starts with `header`, but starts with `count` if it was piped through `jq
-        // --sort-keys`.
-        if head.starts_with(b"{\"header\":{") || head.starts_with(b"{\"count\":") {
-            Some(Dump::Etcd)
-        } else if head.starts_with(b"[\"") && !text.contains(&b'\t') {
-            Some(Dump::KeyNames)
-        } else if head.starts_with(b"[{") || head == b"[]" {
-            Some(Dump::List(None))
-        } else {
-            None
+fn is_list(text: &str) -> bool {
+    text.trim_start().starts_with('[')
+}
+
+/// Parses the document and returns its pairs. Without a `format`, the fields of a list must show which program wrote it.
+pub(super) fn items(
+    file: String,
+    text: &str,
+    format: Option<FileFormat>,
+    partial: &Partial,
+    files: &mut Files,
+) -> Result<Items, Failure> {
+    check_syntax(&file, text.as_bytes())?;
+    let mut note = |count: usize, what: &str| {
+        if count > 0 {
+            files.notes.push(format!("{file}: {what}: {count}"));
         }
+    };
+
+    if format.is_none() && !is_list(text) {
+        let pairs = parse_etcd(&file, text, partial, &mut note)?;
+        return Ok(Box::new(pairs.into_iter().map(move |pair| {
+            let name = decode(&pair.key)
+                .map_err(|error| bad(&file, format!("the key `{}` is not base64: {error}", pair.key)))?;
+            item(&file, name, pair.value, true, Ttl::None)
+        })));
     }
 
-    /// Parses the document and returns its pairs.
-    pub(super) fn items(self, file: &str, text: &[u8], partial: &Partial, files: &mut Files) -> Result<Items, Failure> {
-        check_syntax(file, text)?;
+    let pairs = parse_list(&file, text, format)?;
+    let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
+    note(flagged, "keys imported without their flags");
+    note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
 
-        let mut note = |count: usize, what: &str| {
-            if count > 0 {
-                files.notes.push(format!("{file}: {what}: {count}"));
-            }
-        };
-
-        let sets = match self {
-            Dump::Etcd => parse_etcd(file, text, partial, &mut note)?,
-            Dump::KeyNames => {
-                return Err(bad(file, "expected keys with values, found a JSON list of strings")
-                    .hint("if it comes from Consul, request /v1/kv/?recurse instead of ?keys"));
-            }
-            Dump::List(format) if is_consul_response(text, format) => parse_consul_response(file, text, &mut note)?,
-            Dump::List(format) => parse_list(file, text, format, &mut note, &mut files.doubts, &mut files.warnings)?,
-        };
-        Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, location: None }))))
-    }
+    let is_consul = format.map_or_else(|| format_of_list(&file, &pairs), Ok)? == FileFormat::Consul;
+    reject_merged_namespaces(&file, &pairs)?;
+    Ok(Box::new(pairs.into_iter().map(move |pair| pair.into_item(&file, is_consul))))
 }
 
 /// An etcd range response. Unknown fields are rejected, because etcd's other responses also start with a `header`
@@ -113,13 +114,13 @@ struct EtcdPair {
 
 fn parse_etcd(
     file: &str,
-    text: &[u8],
+    text: &str,
     partial: &Partial,
     note: &mut dyn FnMut(usize, &str),
-) -> Result<Vec<Set<'static>>, Failure> {
-    let hint = "an object that starts with `header` or `count` is read as a response of etcd; to store each property as a \
-                key, use --format json";
-    let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error).hint(hint))?;
+) -> Result<Vec<EtcdPair>, Failure> {
+    let hint =
+        "an object with a `header` is read as a response of etcd; to store each property as a key, use --format json";
+    let Etcd { kvs, more, count, .. } = serde_json::from_str(text).map_err(|error| bad(file, error).hint(hint))?;
 
     let has_no_values = !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty());
     let mut advice = format!("to import all keys and values, {EXPORT_ETCD}");
@@ -144,7 +145,7 @@ fn parse_etcd(
 
     let leased = kvs.iter().filter(|pair| pair.lease != 0).count();
     note(leased, "keys imported without an expiry, because the file does not record when their lease ends");
-    kvs.iter().map(|pair| set(file, decode(file, &pair.key)?, decode(file, &pair.value)?, Ttl::None)).collect()
+    Ok(kvs)
 }
 
 /// An entry in the response to Consul's `GET /v1/kv/`.
@@ -152,43 +153,25 @@ fn parse_etcd(
 #[serde(rename_all = "PascalCase")]
 struct ConsulEntry {
     key: String,
-    /// The value in base64.
-    #[serde(deserialize_with = "text_or_null")]
-    value: String,
-    #[serde(default)]
-    flags: u64,
-}
-
-/// Returns whether the JSON is a Consul API response. Without `--format consul`, it needs the `Flags` field, because other
-/// programs also write `Key` and `Value` fields but do not encode values in base64.
-fn is_consul_response(text: &[u8], format: Option<FileFormat>) -> bool {
-    let field = if format == Some(FileFormat::Consul) { "Key" } else { "Flags" };
-    let entries = serde_json::from_slice::<Vec<BTreeMap<String, IgnoredAny>>>(text);
-    entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key(field)))
-}
-
-fn parse_consul_response(
-    file: &str,
-    text: &[u8],
-    note: &mut dyn FnMut(usize, &str),
-) -> Result<Vec<Set<'static>>, Failure> {
-    let entries: Vec<ConsulEntry> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
-    note(entries.iter().filter(|entry| entry.flags != 0).count(), "keys imported without their flags");
-    let of_entry = |entry: ConsulEntry| set(file, entry.key.into_bytes(), decode(file, &entry.value)?, Ttl::None);
-    entries.into_iter().map(of_entry).collect()
+    #[serde(deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+    flags: Option<u64>,
+    namespace: Option<String>,
+    partition: Option<String>,
 }
 
 /// An item of `consul kv export` or of a wrangler bulk file.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
 struct ListedPair {
     key: String,
-    #[serde(deserialize_with = "text_or_null")]
-    value: String,
+    /// Only Consul writes an empty value as null.
+    #[serde(deserialize_with = "Option::deserialize")]
+    value: Option<String>,
     /// Consul's per-key flags. Consul's exports always have the field, but `consul kv import` does not need it.
     flags: Option<u64>,
-    namespace: Option<IgnoredAny>,
-    partition: Option<IgnoredAny>,
+    namespace: Option<String>,
+    partition: Option<String>,
     base64: Option<bool>,
     /// The expiry time in seconds since the Unix epoch.
     expiration: Option<u64>,
@@ -205,90 +188,112 @@ impl ListedPair {
     fn has_wrangler_field(&self) -> bool {
         self.base64.is_some() || self.expiration.or(self.expiration_ttl).is_some() || self.metadata.is_some()
     }
-}
 
-/// An item whose value must not be null.
-#[derive(Deserialize)]
-struct TextValue {
-    #[serde(rename = "value")]
-    _value: String,
-}
+    fn into_item(self, file: &str, is_consul: bool) -> Result<Item, Failure> {
+        let error = |reason: &str| bad(&location(file, self.key.as_bytes()), reason);
+        if is_consul && self.has_wrangler_field() {
+            return Err(error("found a field of wrangler in a file that is read as Consul's"));
+        }
+        if !is_consul && self.has_consul_field() {
+            return Err(error("found a field of Consul in a file that is read as wrangler's"));
+        }
+        if !is_consul && self.value.is_none() {
+            return Err(error("the value is null").hint(r#"write "" for an empty value, or add --format consul"#));
+        }
 
-/// Returns the format of a list, or `None` if it could be in either format.
-fn format_of_list(pairs: &[ListedPair]) -> Option<FileFormat> {
-    /// The length above which text is unlikely to be valid base64 by chance, as `true` is.
-    const WORD_BYTES_MAX: usize = 20;
-
-    if pairs.iter().any(ListedPair::has_wrangler_field) {
-        return Some(FileFormat::Wrangler);
-    }
-
-    let is_base64 = pairs.iter().all(|pair| decode_wrapped(&pair.value).is_ok());
-    if pairs.iter().any(ListedPair::has_consul_field) {
-        return is_base64.then_some(FileFormat::Consul);
-    }
-
-    let looks_encoded = |ListedPair { value, .. }: &ListedPair| {
-        let is_text = decode_wrapped(value).is_ok_and(|bytes| !bytes.is_empty() && str::from_utf8(&bytes).is_ok());
-        is_text || value.trim_end().ends_with('=') || value.len() > WORD_BYTES_MAX
-    };
-    if is_base64 && pairs.iter().any(looks_encoded) { None } else { Some(FileFormat::Wrangler) }
-}
-
-fn parse_list(
-    file: &str,
-    text: &[u8],
-    format: Option<FileFormat>,
-    note: &mut dyn FnMut(usize, &str),
-    doubts: &mut Vec<String>,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<Set<'static>>, Failure> {
-    let pairs: Vec<ListedPair> = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
-    let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
-    note(flagged, "keys imported without their flags");
-    note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
-
-    let format = format.or_else(|| format_of_list(&pairs));
-    let is_consul = format == Some(FileFormat::Consul) || pairs.iter().any(ListedPair::has_consul_field);
-    if !is_consul && pairs.iter().any(|pair| pair.value.is_empty()) {
-        // Only Consul writes an empty value as null. In other lists, null more likely stands for a missing value.
-        serde_json::from_slice::<Vec<TextValue>>(text).map_err(|error| bad(file, error))?;
-    }
-
-    if format.is_none() && pairs.iter().any(|pair| pair.flags.is_none()) {
-        // Text with line breaks is too often plain text to justify a question.
-        let is_wrapped = pairs.iter().any(|pair| pair.value.contains(LINE_BREAKS));
-        let messages = if is_wrapped && !pairs.iter().any(ListedPair::has_consul_field) { warnings } else { doubts };
-        messages.push(format!(
-            "{file}: values without `flags` are read as text, although they may be base64; add --format consul to decode them, \
-             or --format wrangler to keep them"
-        ));
-    }
-
-    let of_pair = |pair: ListedPair| {
-        let is_base64 = format == Some(FileFormat::Consul) || pair.base64 == Some(true) || pair.flags.is_some();
-        let value = if is_base64 { decode(file, &pair.value)? } else { pair.value.into_bytes() };
-        let ttl = match (pair.expiration, pair.expiration_ttl) {
+        let ttl = match (self.expiration, self.expiration_ttl) {
+            (_, Some(0)) => return Err(error("`expiration_ttl` must be at least 1")),
             (_, Some(s)) => Ttl::Ms(s.saturating_mul(1000)),
-            (Some(at_s), None) => Ttl::At(at_s.saturating_mul(1000)),
+            (Some(at_s), None) if EXPIRATIONS_S.contains(&at_s) => Ttl::At(at_s * 1000),
+            (Some(number), None) => {
+                return Err(error(&format!("expected `expiration` in seconds since 1970, found {number}"))
+                    .hint("use `expiration_ttl` for a number of seconds from now"));
+            }
             (None, None) => Ttl::None,
         };
-        set(file, pair.key.into_bytes(), value, ttl)
+        let is_base64 = is_consul || self.base64 == Some(true);
+        item(file, self.key.into_bytes(), self.value.unwrap_or_default(), is_base64, ttl)
+    }
+}
+
+fn parse_list(file: &str, text: &str, format: Option<FileFormat>) -> Result<Vec<ListedPair>, Failure> {
+    let Ok(entries) = serde_json::from_str::<Vec<ConsulEntry>>(text) else {
+        return serde_json::from_str(text).map_err(|error| bad(file, error));
     };
-    pairs.into_iter().map(of_pair).collect()
+
+    // Other programs also write `Key` and `Value`, but do not encode the values in base64.
+    if let Some(first) = entries.first()
+        && format != Some(FileFormat::Consul)
+        && entries.iter().all(|entry| entry.flags.is_none())
+    {
+        return Err(bad(&location(file, first.key.as_bytes()), "found `Key` and `Value` without Consul's `Flags`")
+            .hint("use --format consul to decode the values as base64, or rename the fields to `key` and `value`"));
+    }
+
+    let convert = |ConsulEntry { key, value, flags, namespace, partition }| ListedPair {
+        key,
+        value,
+        flags,
+        namespace,
+        partition,
+        ..ListedPair::default()
+    };
+    Ok(entries.into_iter().map(convert).collect())
+}
+
+fn format_of_list(file: &str, pairs: &[ListedPair]) -> Result<FileFormat, Failure> {
+    if pairs.iter().any(ListedPair::has_consul_field) {
+        return Ok(FileFormat::Consul);
+    }
+    if pairs.iter().any(ListedPair::has_wrangler_field) {
+        return Ok(FileFormat::Wrangler);
+    }
+
+    // Short text is often valid base64 by chance, but rarely ends with padding.
+    let values =
+        || pairs.iter().filter_map(|pair| Some((&pair.key, pair.value.as_deref().filter(|text| !text.is_empty())?)));
+    let are_all_base64 = values().all(|(_, value)| decode(value).is_ok());
+    match values().find(|(_, value)| are_all_base64 || value.trim_end().ends_with('=') && decode(value).is_ok()) {
+        Some((name, _)) => {
+            Err(bad(&location(file, name.as_bytes()), "cannot determine whether the value is text or base64")
+                .hint("use --format consul to decode the values, or --format wrangler to store them as they are"))
+        }
+        None => Ok(FileFormat::Wrangler),
+    }
+}
+
+/// Rejects a key that Consul has in two namespaces or partitions, because kvd could keep only one of the values.
+fn reject_merged_namespaces(file: &str, pairs: &[ListedPair]) -> Result<(), Failure> {
+    if pairs.iter().all(|pair| pair.namespace.is_none() && pair.partition.is_none()) {
+        return Ok(());
+    }
+
+    let mut places = HashMap::new();
+    for pair in pairs {
+        let place = (&pair.partition, &pair.namespace);
+        if places.insert(&pair.key, place).is_some_and(|earlier| earlier != place) {
+            return Err(bad(&location(file, pair.key.as_bytes()), "it is in more than one namespace or partition")
+                .hint("export each namespace separately, and import it with its own --prefix or --db"));
+        }
+    }
+    Ok(())
 }
 
 /// Decodes base64 that may have line breaks, which the `base64` program inserts after 76 characters.
-fn decode_wrapped(text: &str) -> Result<Vec<u8>, DecodeError> {
-    STANDARD.decode(text).or_else(|_| STANDARD.decode(text.replace(LINE_BREAKS, "")))
+fn decode(text: &str) -> Result<Vec<u8>, DecodeError> {
+    STANDARD.decode(text.replace(['\r', '\n'], ""))
 }
 
-fn decode(file: &str, text: &str) -> Result<Vec<u8>, Failure> {
-    decode_wrapped(text).map_err(|error| bad(file, format!("`{text}` is not valid base64: {error}")))
+fn location(file: &str, name: &[u8]) -> String {
+    format!("{file}: the key `{}`", escape(name))
 }
 
-fn set(file: &str, name: Vec<u8>, value: Vec<u8>, ttl: Ttl) -> Result<Set<'static>, Failure> {
-    Ok(Set { ttl, ..Set::new(key(name).map_err(|failure| failure.at(file))?, value) })
+fn item(file: &str, name: Vec<u8>, value: String, is_base64: bool, ttl: Ttl) -> Result<Item, Failure> {
+    let value = if is_base64 { decode(&value) } else { Ok(value.into_bytes()) };
+    let value =
+        value.map_err(|error| bad(&location(file, &name), format!("the value is not valid base64: {error}")))?;
+    let name = key(name).map_err(|failure| failure.at(file))?;
+    Ok(Item { set: Set { ttl, ..Set::new(name, value) }, location: Some(file.to_owned()) })
 }
 
 #[cfg(test)]
@@ -299,21 +304,19 @@ mod tests {
     fn invalid_dumps_are_rejected() {
         for (text, expected) in [
             (r#"[{"key":"a"}]"#, "missing field `value`"),
-            (r#"[{"key":"a","value":null}]"#, "invalid type: null"),
+            (r#"[{"key":"a","value":null}]"#, "the key `a`: the value is null"),
             (r#"[{"key":"a","value":"1","ttl":"30s"}]"#, "unknown field `ttl`"),
-            (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is not valid base64"),
+            (r#"[{"key":"a","value":"%","flags":0}]"#, "the key `a`: the value is not valid base64"),
             (r#"{"header":{},"kvs":[{"value":"YQ=="}]}"#, "missing field `key`"),
             (r#"{"header":{},"members":[]}"#, "unknown field `members`"),
             (r#"{"header":{},"count":"3"}"#, "only 0 of the 3 keys"),
             (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "overwrites existing keys with empty values"),
-            (r#"[{"Key":"a","Value":"text"}]"#, "unknown field `Key`"),
-            (r#"[{"Key":"a","Flags":0}]"#, "missing field `Value`"),
-            (r#"["a","b"]"#, "list of strings"),
+            (r#"[{"Key":"a","Value":"text"}]"#, "the key `a`: found `Key` and `Value` without"),
+            (r#"["a","b"]"#, "expected an object with a key and a value"),
         ] {
-            let dump = Dump::of(text.as_bytes()).unwrap();
-            let Err(failure) = dump.items("f", text.as_bytes(), &Partial::default(), &mut Files::default()) else {
-                panic!("{text}")
-            };
+            assert!(is_dump(text), "{text}");
+            let items = items("f".into(), text, None, &Partial::default(), &mut Files::default());
+            let failure = items.and_then(Iterator::collect::<Result<Vec<_>, _>>).unwrap_err();
             let message = failure.error.unwrap().to_string();
             assert!(message.starts_with("f: ") && message.contains(expected), "{message}");
         }

@@ -1,32 +1,24 @@
 //! Converts tables and the files of other stores to kvd's export format during an import, so that the server needs to
 //! parse only one format.
 
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_client::Set;
 use kvd_rest::body::{self, Format};
-use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
 
-use super::dumps::Dump;
-use super::file::{env, line_parser, ndjson, object, properties};
-use super::item::{FileOptions, Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
-use super::json::check_syntax;
+use super::file::{self, Kind};
+use super::item::{FileOptions, Items, Record, Records, Text, format_by_name};
 use super::omitted::{Partial, SkippedCounts};
+use super::reader::Input;
 use super::tally::Tally;
-use super::{Files, detect, rdb, shell_quote};
-use crate::exit::{Exit, Failure};
+use super::{Files, detect, rdb};
+use crate::exit::Failure;
 use crate::flags::FileFormat;
 
-/// The number of bytes at the start of a file that are used to detect its format.
-const HEAD_BYTES: u64 = 64 << 10;
-
-/// The size of the largest JSON object whose properties are imported as keys.
-const OBJECT_BYTES_MAX: u64 = 64 << 20;
-
-/// The field that marks an export of all databases, and the number of leading bytes to search for it.
-const ALL_DATABASES: (&[u8], usize) = (b"all_databases", 64);
+/// The size of the pairs that are read from a stream before the first of them is sent.
+const READ_AHEAD_BYTES: usize = 256 << 10;
 
 /// The input of an import.
 pub(crate) enum ImportSource {
@@ -38,9 +30,8 @@ pub(crate) enum ImportSource {
 
 /// Detects the format of a file and returns a reader that yields it in the export format.
 pub(crate) fn open_import(
-    path: &[u8],
     file: &str,
-    mut text: Text,
+    source: impl Read + Send + 'static,
     form: FileOptions,
     database: Option<u64>,
     partial: &Partial,
@@ -48,41 +39,25 @@ pub(crate) fn open_import(
 ) -> Result<ImportSource, Failure> {
     let tally = Tally::new(file);
     files.tally = tally.clone();
+    let input = Input::new(file, source)?;
 
-    let mut head = Vec::new();
-    let read_error =
-        |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
-    text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(read_error)?;
-    let is_whole = (head.len() as u64) < HEAD_BYTES;
-
-    let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let named = format_by_name(path);
-    let is_named = form.format.is_some()
-        || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env | FileFormat::Properties));
-    let is_export = if head.is_empty() { !is_named } else { first.windows(10).any(|word| word == b"kvd_export") };
-    let has_assignments =
-        matches!(form.format.or(named), Some(FileFormat::Env | FileFormat::Properties)) && !first.starts_with(b"{");
-    if is_export && !has_assignments && !matches!(form.format, Some(FileFormat::Csv | FileFormat::Tsv)) {
-        let (mark, bytes) = ALL_DATABASES;
-        if database.is_some() && head.windows(mark.len()).take(bytes).any(|word| word == mark) {
+    // An empty file is more likely to be a failed export than a table without rows.
+    let may_be_export = matches!(format_by_name(file.as_bytes()), None | Some(FileFormat::Json | FileFormat::Ndjson));
+    let is_empty_export = input.head.is_empty() && form.format.is_none() && may_be_export;
+    if let Some(fields) = detect::export_fields(&input.head, form).or(is_empty_export.then(Vec::new)) {
+        if database.is_some() && fields.iter().any(|name| name == "all_databases") {
             return Err(Failure::usage(format!(
                 "--database applies only to Redis snapshots, but {file} is a kvd export of all databases"
             ))
             .hint("import it into an empty server, then export one database from that server with --db N"));
         }
-        return Ok(ImportSource::Export(Box::new(Cursor::new(head).chain(text))));
+        return Ok(ImportSource::Export(input.into_text()));
     }
 
-    if form.format.is_none() && rdb::is_rdb(&head) {
+    if form.format.is_none() && rdb::is_rdb(&input.head) {
         tally.ignore_default_ttl();
         let left_out = SkippedCounts::default();
-        let records = rdb::records(
-            file.to_owned(),
-            Box::new(Cursor::new(head).chain(text)),
-            database,
-            left_out.clone(),
-            partial.clone(),
-        );
+        let records = rdb::records(file.to_owned(), input.into_text(), database, left_out.clone(), partial.clone());
         return Ok(ImportSource::Pairs(ExportEncoder {
             left_out,
             has_all_databases: database.is_none(),
@@ -90,85 +65,28 @@ pub(crate) fn open_import(
             ..ExportEncoder::of_records(records, tally)
         }));
     }
-    if form.format.is_none()
-        && let Some(dump) = Dump::of(&head)
-    {
-        text.read_to_end(&mut head).map_err(read_error)?;
+
+    let (kind, items) = file::items(input, form, partial, files)?;
+    if kind == Kind::Dump {
         tally.ignore_default_ttl();
-        return Ok(pairs(dump.items(file, &head, partial, files)?, tally));
     }
-    if form.format.is_none() {
-        detect::reject_unsupported(file, &head)?;
-    }
-
-    // `head` holds only the start of a large file, so its last line may be truncated. Exclude that line from format
-    // detection.
-    let last_newline = if is_whole { None } else { head.iter().rposition(|byte| *byte == b'\n') };
-    let whole_lines = last_newline.unwrap_or(head.len());
-    let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
-    if format == FileFormat::Json || format == FileFormat::Ndjson && is_whole {
-        // A longer document is truncated, so it is not a valid object.
-        text.by_ref().take(OBJECT_BYTES_MAX).read_to_end(&mut head).map_err(read_error)?;
-        if let Some(items) = object(file, &head, format, files)? {
-            return Ok(pairs(Box::new(items.into_iter().map(Ok)), tally));
-        }
-    }
-
-    let of_lines = match format {
-        FileFormat::Env => {
-            text.read_to_end(&mut head).map_err(read_error)?;
-            return Ok(pairs(Box::new(env(file, &head, form, files)?.into_iter().map(Ok)), tally));
-        }
-        FileFormat::Properties => {
-            text.read_to_end(&mut head).map_err(read_error)?;
-            let items = properties(file, &head, form, files)?;
-            return Ok(pairs(Box::new(items.into_iter().map(Ok)), tally));
-        }
-        FileFormat::Consul | FileFormat::Wrangler => {
-            text.read_to_end(&mut head).map_err(read_error)?;
-            let items = Dump::List(Some(format)).items(file, &head, partial, files)?;
-            tally.ignore_default_ttl();
-            return Ok(pairs(items, tally));
-        }
-        FileFormat::Cbor | FileFormat::Json => {
-            if format == FileFormat::Json && (head.len() as u64) < OBJECT_BYTES_MAX {
-                check_syntax(file, &head)?;
-            }
-            return Err(bad(file, "expected an export or a file with one pair per line, found a single document")
-                .hint(format!("use `kvcli set --from {}` for a document that fits in one batch", shell_quote(path))));
-        }
-        FileFormat::Ndjson => {
-            check_line_ends(&head).map_err(|error| bad(file, error))?;
-            None
-        }
-        FileFormat::Csv | FileFormat::Tsv => Some(line_parser(file, &head, is_whole, form, format, files)?),
-    };
-
-    let text: Text = Box::new(Cursor::new(head).chain(text));
-    let items = match of_lines {
-        Some(items) => items(text),
-        None => of_json(file.to_owned(), text, tally.clone()),
-    };
-    Ok(pairs(items, tally))
-}
-
-fn pairs(items: Items, tally: Tally) -> ImportSource {
+    let is_streamed = kind == Kind::Lines;
+    let items = read_ahead(items, if is_streamed { READ_AHEAD_BYTES } else { usize::MAX })?;
     let records = items.map(|item| item.map(|item| Record::String(item.set)));
-    ImportSource::Pairs(ExportEncoder::of_records(Box::new(records), tally))
+    Ok(ImportSource::Pairs(ExportEncoder { is_streamed, ..ExportEncoder::of_records(Box::new(records), tally) }))
 }
 
-fn of_json(file: String, text: Text, tally: Tally) -> Items {
-    let lines = (1..).zip(text.split(b'\n'));
-    Box::new(lines.flat_map(move |(number, line)| {
-        let items = line.map_err(|error| bad(&file, error)).and_then(|line| match std::str::from_utf8(&line) {
-            Ok(_) => ndjson(&file, number, &line, &tally),
-            Err(_) => Err(bad(&format!("{file}:{number}"), NOT_UTF8)),
-        });
-        match items {
-            Ok(items) => items.into_iter().map(Ok).collect(),
-            Err(failure) => vec![Err(failure)],
-        }
-    }))
+/// Reads the first items, so that an error among them stops the import before it changes anything.
+fn read_ahead(mut items: Items, bytes_max: usize) -> Result<Items, Failure> {
+    let mut first_items = Vec::new();
+    let mut bytes = 0;
+    while bytes < bytes_max
+        && let Some(item) = items.next().transpose()?
+    {
+        bytes += item.set.key.as_bytes().len() + item.set.value.len() + 1;
+        first_items.push(Ok(item));
+    }
+    Ok(Box::new(first_items.into_iter().chain(items)))
 }
 
 /// A reader that encodes key-value pairs in kvd's export format. After a parse error, the stream ends without the
@@ -186,6 +104,8 @@ pub(crate) struct ExportEncoder {
     /// Whether the file is a Redis snapshot. Each snapshot lists its keys in a different order, so resuming with
     /// `--skip` on a new snapshot would miss keys.
     pub(crate) is_snapshot: bool,
+    /// Whether the file has one pair per line, so that its later lines have not been checked yet.
+    pub(crate) is_streamed: bool,
 }
 
 /// A shared slot for the parse error that ended an import.
@@ -211,6 +131,7 @@ impl ExportEncoder {
             tally,
             has_all_databases: false,
             is_snapshot: false,
+            is_streamed: false,
         }
     }
 
@@ -222,6 +143,11 @@ impl ExportEncoder {
     /// Returns a handle to the counts of skipped entries.
     pub(crate) fn left_out(&self) -> SkippedCounts {
         self.left_out.clone()
+    }
+
+    /// Reads the remaining records without encoding them, and returns the first error.
+    pub(crate) fn check(mut self) -> Result<(), Failure> {
+        self.records.try_for_each(|record| record.map(drop))
     }
 
     fn next_line(&mut self) -> Option<Vec<u8>> {

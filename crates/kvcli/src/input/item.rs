@@ -6,6 +6,7 @@ use std::io::{self, BufRead};
 use kvd_client::Set;
 use kvd_rest::body::{self, Format};
 use kvd_rest::collections::Line;
+use kvd_types::text::NotText;
 use kvd_types::{Command, Key, Ttl};
 
 use crate::exit::{Exit, Failure};
@@ -86,6 +87,29 @@ pub(crate) type Text = Box<dyn BufRead + Send>;
 
 /// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
 pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";
+
+/// The name of `-` in messages.
+pub(super) const STANDARD_INPUT: &str = "standard input";
+
+/// Checks that the bytes at `location` are text.
+pub(super) fn line_text(location: &str, bytes: Vec<u8>) -> Result<String, Failure> {
+    if bytes.contains(&0) {
+        return Err(bad(location, NotText::Nul));
+    }
+    String::from_utf8(bytes).map_err(|_| bad(location, NOT_UTF8))
+}
+
+pub(super) fn too_long(location: &str, what: &str, bytes_max: usize) -> Failure {
+    bad(location, format!("this {what} has reached the limit of {} MiB", bytes_max >> 20))
+}
+
+/// Creates the error for a row that is probably not data.
+pub(super) fn heading(location: &str) -> Failure {
+    bad(location, "this line looks like a title or a header").hint(
+        "remove it, or add --no-header to store it as a pair. A header must be the first line, with the columns `key` and \
+         `value`, and may need --format csv",
+    )
+}
 
 /// Creates an error for invalid input at `location`, such as `FILE:LINE`.
 pub(super) fn bad(location: &str, reason: impl Display) -> Failure {

@@ -2,65 +2,55 @@
 //!
 //! The `java-properties` crate is not used, because it rejects escaped surrogate pairs, which Java writes for every emoji.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use kvd_client::Set;
 
-use super::item::{FileOptions, Item, bad};
-use super::{Files, key};
+use super::item::{Item, Items, bad};
+use super::key;
+use super::tally::Tally;
 use crate::dotenv;
-use crate::escape::escape;
 use crate::exit::Failure;
+use crate::syntax::is_windows_path;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 const SEPARATORS: [char; 2] = ['=', ':'];
 
-/// Returns the pairs of a file. If a key is repeated, only its last value is kept.
-pub(super) fn items(file: &str, bytes: &[u8], options: FileOptions, files: &mut Files) -> Result<Vec<Item>, Failure> {
-    // Java's resource bundles have the same fallback.
-    let text = String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| {
-        files.notes.push(format!("{file}: the file is not UTF-8, so it is read as ISO-8859-1"));
-        bytes.iter().copied().map(char::from).collect()
-    });
-
-    let mut items = Vec::new();
-    let mut positions = HashMap::new();
-    let mut merges_env_keys = false;
-    for (number, line) in logical_lines(&text) {
-        let location = format!("{file}:{number}");
-        let (name, value) = split(&line);
-        let has_other_env_key = dotenv::split_name(&line).is_some_and(|(env_name, _)| env_name != name);
-        let name = unescape(name).map_err(|reason| bad(&location, reason))?;
-        let value = unescape(value).map_err(|reason| bad(&location, reason))?;
-
-        let set = Set::new(key(name.clone()).map_err(|failure| failure.at(&location))?, value);
-        let position = *positions.entry(name).or_insert(items.len());
-        if position == items.len() {
-            items.push(Item { set, location: Some(location) });
-        } else {
-            files.tally.add_merged(1);
-            merges_env_keys |= has_other_env_key;
-            files.notes.push(format!("{location}: this replaces an earlier value of `{}`", escape(set.key.as_bytes())));
-            items[position] = Item { set, location: Some(location) };
+/// Returns the pairs of a file. If a key is repeated, only its last value is kept. Unless the user has chosen the format, each
+/// line must be typical of Java.
+pub(super) fn items(file: String, text: &str, is_explicit: bool, tally: &Tally) -> Result<Items, Failure> {
+    let mut pairs = BTreeMap::new();
+    for (number, line) in logical_lines(text) {
+        let error = |reason| bad(&format!("{file}:{number}"), reason);
+        if !is_explicit && has_env_syntax(&line) {
+            return Err(error("this line means one thing in Java, and another in a .env file").hint(
+                "use --format env to remove `export`, quotes and comments, or --format properties to keep them and to read \
+                 backslashes as escapes",
+            ));
         }
+
+        let (name, value) = split(&line);
+        let replaced = pairs.insert(unescape(name).map_err(error)?, (number, unescape(value).map_err(error)?));
+        tally.add_merged(usize::from(replaced.is_some()));
     }
 
-    if merges_env_keys && options.format.is_none() {
-        files.doubts.push(format!(
-            "{file} is read as in Java, where a colon or a space ends a key, so some lines replace others; \
-             add --format env or --format properties"
-        ));
-    }
-    Ok(items)
+    Ok(Box::new(pairs.into_iter().map(move |(name, (number, value))| {
+        let location = format!("{file}:{number}");
+        let name = key(name).map_err(|failure| failure.at(&location))?;
+        Ok(Item { set: Set::new(name, value), location: Some(location) })
+    })))
 }
 
-/// Returns whether a line has the form `export NAME=VALUE`, which Java would read as the key `export`.
-pub(super) fn has_export_line(text: &str) -> bool {
-    logical_lines(text).iter().any(|(_, line)| {
-        let (name, value) = split(line);
-        let has_env_name = dotenv::split_name(line).is_some_and(|(env_name, _)| value.starts_with(env_name));
-        name == "export" && has_env_name && !line[name.len()..].trim_start_matches(BLANKS).starts_with(SEPARATORS)
-    })
+/// Returns whether a line has `export`, a colon in its name, quotes, a comment or a backslash that Java would not have written.
+fn has_env_syntax(line: &str) -> bool {
+    let Some((name, value)) = dotenv::split_name(line) else { return false };
+    let has_comment = value.contains(" #") || value.contains("\t#") || value.starts_with("# ");
+    let is_escape = |after: &str| after.starts_with(['t', 'n', 'r', 'f', 'u', ' ', ':', '=', '#', '!']);
+    let has_other_backslash = value.split(r"\\").any(|part| !part.split('\\').skip(1).all(is_escape));
+
+    let value = value.trim_start_matches(BLANKS);
+    let is_quoted = value.starts_with(['"', '\'']);
+    name != split(line).0 || is_quoted || has_comment || has_other_backslash || is_windows_path(value.as_bytes())
 }
 
 /// Joins continued lines, and drops comments and blank lines. Each result has the number of its first line.
@@ -140,16 +130,15 @@ mod tests {
         #[test]
         fn any_escaped_pair_is_read(name in ".{1,8}", value: String, separator in r"( ?[=:]| ) ?(\\\n +)?") {
             let text = format!("! comment\r\n{}{separator}{}\n", escaped(&name), escaped(&value));
-            let items = items("f", text.as_bytes(), FileOptions::default(), &mut Files::default()).unwrap();
+            let items: Vec<Item> = items("f".into(), &text, true, &Tally::default()).unwrap().map(Result::unwrap).collect();
 
             let pairs: Vec<_> = items.iter().map(|item| (item.set.key.as_bytes(), &item.set.value[..])).collect();
             prop_assert_eq!(pairs, [(name.as_bytes(), value.as_bytes())]);
         }
 
         #[test]
-        fn any_text_is_read_or_is_a_bad_file(text in r"[ad8fué=:#! \t\r\n\\]{0,24}", tail: Option<u8>) {
-            let bytes = [text.as_bytes(), tail.as_slice()].concat();
-            let error = items("f", &bytes, FileOptions::default(), &mut Files::default()).err().and_then(|failure| failure.error);
+        fn any_text_is_read_or_is_a_bad_file(text in r"[ad8fué=:#! \t\r\n\\]{0,24}", is_explicit: bool) {
+            let error = items("f".into(), &text, is_explicit, &Tally::default()).err().and_then(|failure| failure.error);
             prop_assert!(error.is_none_or(|error| error.to_string().starts_with("f:")));
         }
     }

@@ -1,5 +1,4 @@
 //! Checks the syntax of JSON files, and names comments, which the parser reports only as unexpected characters.
-//! Also joins the lines of wrapped base64.
 
 use serde::de::IgnoredAny;
 
@@ -21,35 +20,6 @@ pub(super) fn check_syntax(file: &str, bytes: &[u8]) -> Result<(), Failure> {
 pub(super) fn one_value(line: &[u8]) -> Result<(), String> {
     let checked = serde_json::from_slice::<IgnoredAny>(line);
     checked.map(drop).map_err(|error| format!("{}: {}", error.column(), reason(line, &error)))
-}
-
-/// Removes the escaped line breaks from the fields whose names end with `_b64`. Returns `None` if there are none. Spaces after
-/// each string take their place, so that the positions in errors stay correct.
-pub(super) fn join_base64_lines(json: &[u8]) -> Option<Vec<u8>> {
-    // A quote inside a string has a backslash before it, so this text can only be the end of a string.
-    const NAME_END: &str = "_b64\"";
-
-    let mut rest = str::from_utf8(json).ok()?;
-    let mut joined = String::new();
-    while let Some(position) = rest.find(NAME_END) {
-        let (before, after) = rest.split_at(position + NAME_END.len());
-        joined.push_str(before);
-        rest = after;
-
-        let value = after.trim_start().strip_prefix(':').and_then(|value| value.trim_start().strip_prefix('"'));
-        if let Some((wrapped, tail)) = value.and_then(|value| value.split_once('"')) {
-            let field = &after[..after.len() - tail.len()];
-            let shortened = field.replace(r"\n", "").replace(r"\r", "");
-            if !wrapped.contains(r"\\") && !wrapped.ends_with('\\') {
-                joined.push_str(&shortened);
-                joined.push_str(&" ".repeat(field.len() - shortened.len()));
-                rest = tail;
-            }
-        }
-    }
-    joined.push_str(rest);
-
-    (joined.as_bytes() != json).then(|| joined.into_bytes())
 }
 
 /// Describes a syntax error in `bytes`, without its position.

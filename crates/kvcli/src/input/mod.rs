@@ -14,6 +14,7 @@ mod key_format;
 mod keys;
 mod members;
 mod modify;
+mod mset;
 mod omitted;
 mod pairs;
 mod properties;
@@ -28,7 +29,7 @@ mod words;
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
@@ -38,10 +39,8 @@ use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kvd_client::Key;
-use kvd_types::text;
 
 pub(crate) use arguments::{Notation, prepare_arguments};
-pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{FileOptions, Record, Records, format_by_name};
 pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
@@ -50,8 +49,9 @@ pub(crate) use modify::{append, expiry, increment, prefix_expiry};
 pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
-pub(crate) use rdb::{dumped_records, replicated_records};
-pub(crate) use reader::{TextReader, read_utf8};
+pub(crate) use rdb::{TAKE_REDIS_SNAPSHOT, dumped_records, replicated_records};
+use reader::Input;
+pub(crate) use reader::{read_line, read_utf8, text_reader};
 pub(crate) use redis::{message, redis_command};
 pub(crate) use script::{Script, script};
 pub(crate) use tally::{Destination, TalliedExport, Tally};
@@ -92,26 +92,29 @@ impl Files {
         Files { stdin: Stdin::Commands, ..Files::default() }
     }
 
-    /// Reads an entire file. `-` means standard input.
-    fn read(&mut self, path: &[u8]) -> Result<Vec<u8>, Failure> {
-        if path != b"-" {
-            let path = kvd_files::expand(Path::new(OsStr::from_bytes(path)))?;
-            let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
-            return bytes.map_err(|error| Failure::new(Exit::BadFile, error));
+    /// Opens a file. `-` means standard input.
+    fn open(&mut self, path: &[u8]) -> Result<Box<dyn Read + Send>, Failure> {
+        if path == b"-" {
+            self.take_stdin()?;
+            return Ok(Box::new(io::stdin()));
         }
 
-        self.take_stdin()?;
+        let path = kvd_files::expand(Path::new(OsStr::from_bytes(path)))?;
+        let file = fs::File::open(&path).with_context(|| format!("cannot read {}", path.display()));
+        Ok(Box::new(file.map_err(|error| Failure::new(Exit::BadFile, error))?))
+    }
+
+    /// Reads an entire file as it is.
+    fn read(&mut self, path: &[u8]) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        let read = io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input");
+        let read = self.open(path)?.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", name(path)));
         read.map_err(|error| Failure::new(Exit::BadFile, error))?;
         Ok(bytes)
     }
 
     /// Reads an entire text file and converts it to UTF-8.
     fn text(&mut self, path: &[u8]) -> Result<String, Failure> {
-        let text = text::decode_utf8(&self.read(path)?);
-        let text = text.and_then(|text| text::check_line_ends(text.as_bytes()).map(|()| text));
-        text.map_err(|error| item::bad(&name(path), error))
+        Input::new(&name(path), self.open(path)?)?.into_string()
     }
 
     /// Whether standard input is available to this command, and is a file or a pipe rather than a terminal or /dev/null.
@@ -139,7 +142,7 @@ impl Files {
 
 /// Returns the name of a file for use in messages.
 fn name(path: &[u8]) -> String {
-    if path == b"-" { "standard input".to_owned() } else { String::from_utf8_lossy(path).into_owned() }
+    if path == b"-" { item::STANDARD_INPUT.to_owned() } else { String::from_utf8_lossy(path).into_owned() }
 }
 
 /// Quotes an argument for a shell command in a hint.

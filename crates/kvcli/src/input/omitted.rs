@@ -25,7 +25,8 @@ impl Partial {
     /// Records which data is missing from `file`. Fails unless the user passed `--allow-partial`.
     pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
         if !self.is_allowed {
-            return Err(bad(file, missing).hint(format!("{advice}; to import this file anyway, add --allow-partial")));
+            return Err(bad(file, missing)
+                .hint(format!("{advice}; to load this file anyway, use `kvcli import` with --allow-partial")));
         }
         self.missing.get_or_init(|| format!("{file}: {missing}"));
         Ok(())

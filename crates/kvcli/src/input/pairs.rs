@@ -5,32 +5,46 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use kvd_client::{Condition, ContentType, Key, Revision, Set};
-use kvd_types::Ttl;
+use kvd_client::{Condition, ContentType, InfoLimits, Key, Revision, Set};
+use kvd_types::{Limits, Ttl};
 
-use super::file;
-use super::item::{FileOptions, Item};
-use super::tally::{Destination, Tally};
-use super::{Files, base64, commas, key, name, shell_quote};
+use super::file::{self, Kind};
+use super::item::{FileOptions, Item, Items, bad};
+use super::omitted::Partial;
+use super::reader::Input;
+use super::tally::{Destination, Tally, has_expired};
+use super::{Files, base64, commas, detect, key, name, rdb, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags::{self, FileFormat};
+use crate::flags;
 use crate::syntax;
 use crate::words::{ArgKind, Word};
 
+/// Asks the server for its limits.
+type AskLimits<'a> = &'a dyn Fn() -> Result<InfoLimits, Failure>;
+
 /// Returns all pairs of a `set`, with its flags applied to each pair.
-pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set<'static>>, Failure> {
+pub(crate) fn pairs(
+    arguments: &flags::Set,
+    files: &mut Files,
+    ask_limits: AskLimits<'_>,
+) -> Result<Vec<Set<'static>>, Failure> {
     let Some(path) = &arguments.from else { return pairs_of(&arguments.pairs, files) };
     let mut items = of_words(&arguments.pairs.words.0, files)?;
     let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
     let argument_count = items.len();
 
     let path = path.as_os_str().as_bytes();
-    files.tally = Tally::new(&name(path));
-    items.extend(file::read(path, files, form)?);
+    let input = Input::new(&name(path), files.open(path)?)?;
+    if detect::export_fields(&input.head, form).is_some() || form.format.is_none() && rdb::is_rdb(&input.head) {
+        return Err(bad(&input.file, "this is a kvd export or a Redis snapshot")
+            .hint(format!("use `kvcli import {}` instead", shell_quote(path))));
+    }
+    files.tally = Tally::new(&input.file);
+    let (kind, file_items) = file::items(input, form, &Partial::default(), files)?;
+    items.extend(one_batch(file_items, path, ask_limits)?);
 
-    // These formats cannot ask for a permanent key, so `Ttl::None` means that an item specifies no expiry.
-    if matches!(arguments.format, Some(FileFormat::Consul | FileFormat::Wrangler)) {
+    if kind == Kind::Dump {
         for item in items[argument_count..].iter_mut().filter(|item| item.set.ttl == Ttl::None) {
             item.set.ttl = arguments.pairs.ttl.unwrap_or(Ttl::None);
         }
@@ -45,6 +59,46 @@ pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set
     }
     files.warnings.extend(files.tally.warnings(Destination::Set));
     Ok(sets)
+}
+
+/// Collects the items of a file, and stops as soon as they exceed a batch. The server is asked only beyond the default limits.
+fn one_batch(items: Items, path: &[u8], ask_limits: AskLimits<'_>) -> Result<Vec<Item>, Failure> {
+    let import = format!("use `kvcli import {}`", shell_quote(path));
+    let mut limits = None;
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+
+    for item in items {
+        let item = item?;
+        if has_expired(item.set.ttl) {
+            let reason = format!(
+                "the key `{}` has already expired, so setting it would delete it",
+                escape(item.set.key.as_bytes())
+            );
+            return Err(bad(&item.location.unwrap_or_default(), reason)
+                .hint(format!("correct its expiry, or {import} to skip it")));
+        }
+        bytes += item.set.key.as_bytes().len() + item.set.value.len();
+        batch.push(item);
+        if batch.len() <= Limits::DEFAULT.batch_items_max && bytes <= Limits::DEFAULT.batch_bytes_max {
+            continue;
+        }
+
+        let InfoLimits { batch_items_max, batch_bytes_max, .. } = match &limits {
+            Some(limits) => limits,
+            None => &*limits.insert(ask_limits()?),
+        };
+        for (limit, found, max) in [("items", batch.len(), batch_items_max), ("bytes", bytes, batch_bytes_max)] {
+            if found as u64 > *max {
+                let error = anyhow::anyhow!(
+                    "{}: too many {limit} for one batch: limits.batch_{limit}_max is {max}",
+                    name(path)
+                );
+                return Err(Failure::new(Exit::Limit, error).hint(format!("{import}, which writes in batches")));
+            }
+        }
+    }
+    Ok(batch)
 }
 
 /// Returns the pairs given as arguments, with the flags applied.

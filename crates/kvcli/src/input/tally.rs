@@ -9,6 +9,7 @@ use kvd_rest::body::{self, decode_record};
 use kvd_types::Ttl;
 use minicbor::Decoder;
 
+use super::reader::RECORD_BYTES_MAX;
 use super::repeats::RepeatCounter;
 
 /// The counts for one file. Clones share the same state.
@@ -59,8 +60,7 @@ impl Tally {
 
     /// Counts an item that is sent to the server.
     pub(super) fn add(&self, key: &Key<'_>, ttl: Ttl) {
-        let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-        let has_expired = matches!(ttl, Ttl::At(at_ms) if u128::from(at_ms) <= now_ms());
+        let has_expired = has_expired(ttl);
 
         let mut counts = self.counts();
         if !has_expired {
@@ -92,7 +92,7 @@ impl Tally {
 
         let skipped_as_expired = "items skipped because they have already expired";
         let mut kinds = match destination {
-            Destination::Set => vec![("items that have already expired, and therefore delete their keys", *expired)],
+            Destination::Set => Vec::new(),
             Destination::ImportDryRun => vec![(skipped_as_expired, *expired)],
             Destination::Import { mode, skipped } => {
                 // The server's clock decides which items have expired.
@@ -124,6 +124,11 @@ impl Tally {
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(super) fn has_expired(ttl: Ttl) -> bool {
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    matches!(ttl, Ttl::At(at_ms) if u128::from(at_ms) <= now_ms())
 }
 
 fn skipped_by(mode: ImportMode) -> &'static str {
@@ -172,7 +177,11 @@ impl<R> TalliedExport<R> {
         }
 
         self.pending.drain(..start);
-        self.scan_at_bytes = 2 * self.pending.len();
+        // A record that exceeds the bound is passed on without being counted.
+        if self.pending.len() >= RECORD_BYTES_MAX {
+            self.pending = Vec::new();
+        }
+        self.scan_at_bytes = RECORD_BYTES_MAX.min(2 * self.pending.len());
     }
 }
 

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use super::item::NOT_UTF8;
+use super::reader::RECORD_BYTES_MAX;
 use crate::exit::{Exit, Failure};
 
 /// Typographic quotes and their ASCII equivalents.
@@ -36,11 +37,21 @@ impl LineSplitter {
 
         let text = match self.open.take() {
             None => line.to_vec(),
-            Some(before) => {
+            Some(before) if before.len() >= RECORD_BYTES_MAX => {
+                return Err(
+                    Failure::new(Exit::BadFile, anyhow::anyhow!("this command is too long")).hint("close its quote")
+                );
+            }
+            Some(mut before) => {
                 let can_close = before.ends_with(b"\\") || line.iter().any(|byte| b"'\"".contains(byte));
                 // Outside quotes, a trailing backslash joins the lines without a newline.
-                let whole = before.strip_suffix(b"\\").filter(|whole| shlex::bytes::split(whole).is_some());
-                let text = whole.map_or_else(|| [&before, line].join(&b'\n'), |whole| [whole, line].concat());
+                if before.strip_suffix(b"\\").is_some_and(|whole| shlex::bytes::split(whole).is_some()) {
+                    before.pop();
+                } else {
+                    before.push(b'\n');
+                }
+                let mut text = before;
+                text.extend_from_slice(line);
                 if !can_close {
                     self.open = Some(text);
                     return Ok(Vec::new());
@@ -87,6 +98,8 @@ impl LineSplitter {
 fn check_line(line: &[u8]) -> Result<(), Failure> {
     let (reason, hint) = if std::str::from_utf8(line).is_err() {
         (NOT_UTF8, r"write binary data as \xHH, in quotes")
+    } else if line.contains(&0) {
+        ("expected text, found a NUL byte", "save the file as UTF-8")
     } else if line.contains(&b'\r') {
         (
             "a line ends with CR alone: save the file with LF or CRLF",

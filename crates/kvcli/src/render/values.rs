@@ -9,7 +9,7 @@ use rustix::fs::FileType;
 
 use super::table;
 use crate::escape::{escape, escape_key};
-use crate::header::is_tsv_header;
+use crate::spreadsheet::{is_heading, is_spreadsheet_cell};
 
 /// The maximum number of bytes shown in a hex dump.
 const DUMP_BYTES_MAX: usize = 256;
@@ -39,15 +39,20 @@ pub(crate) fn hexdump(out: &mut impl Write, value: &[u8]) -> io::Result<()> {
     writeln!(out, "{}", config_hex(&value, config))
 }
 
-/// Writes a pair as one TSV line, which `set --from - --format tsv` can read back.
+/// Writes a pair as one TSV line, which `set --from` and `import` can read back.
 pub(crate) fn pair_tsv(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
-    let line = format!("{}\t{}", escape_key(key), escape(value));
+    let mut key_cell = escape_key(key);
+    let mut value_cell = escape(value);
 
-    // In a file, the pair `key`, `value` would be read as a header. An escaped first letter prevents that.
-    if is_tsv_header(line.as_bytes()) && writes_to_file() {
-        return writeln!(out, "\\x{:02x}{}", line.as_bytes()[0], &line[1..]);
+    // An escaped first byte shows that a cell does not come from a spreadsheet.
+    let marked = |bytes: &[u8]| format!("\\x{:02x}{}", bytes[0], escape(&bytes[1..]));
+    if is_spreadsheet_cell(&key_cell, true) || is_heading(&key_cell, &value_cell) && writes_to_file() {
+        key_cell = marked(key);
     }
-    writeln!(out, "{line}")
+    if is_spreadsheet_cell(&value_cell, false) {
+        value_cell = marked(value);
+    }
+    writeln!(out, "{key_cell}\t{value_cell}")
 }
 
 fn writes_to_file() -> bool {

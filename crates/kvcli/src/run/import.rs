@@ -1,8 +1,7 @@
 //! The `import` command, including the detection of truncated files.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom};
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -23,7 +22,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::{Import, ImportMode};
 use crate::input::{
     self, Destination, FileOptions, Files, ImportSource, ParseErrorSlot, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT,
-    TalliedExport, Tally, TextReader, open_import,
+    TalliedExport, Tally, open_import,
 };
 use crate::render::Output;
 
@@ -55,9 +54,20 @@ impl ImportFile {
     ) -> Result<ImportFile, Failure> {
         let Source { name, reader, bytes, last } = source(path, files)?;
         let progress = ProgressBar::hidden();
-        let text = Box::new(BufReader::new(TextReader::new(progress.wrap_read(reader))));
+        let open =
+            |reader, files: &mut Files| open_import(&name, progress.wrap_read(reader), form, database, partial, files);
 
-        Ok(match open_import(path.as_os_str().as_bytes(), &name, text, form, database, partial, files)? {
+        let import = match open(reader, files)? {
+            // A file that can be read twice is checked completely before anything is sent.
+            ImportSource::Pairs(pairs) if pairs.is_streamed && bytes.is_some() => {
+                pairs.check()?;
+                progress.reset();
+                open(source(path, files)?.reader, files)?
+            }
+            import => import,
+        };
+
+        Ok(match import {
             ImportSource::Pairs(pairs) => ImportFile {
                 name,
                 format: Format::Json,
@@ -333,15 +343,6 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
     }
 
     let path = expand(path)?;
-    if let Ok(entries) = fs::read_dir(&path) {
-        let is_aof = entries.flatten().any(|entry| entry.file_name().as_bytes().ends_with(b".aof.manifest"));
-        if is_aof {
-            let error =
-                anyhow::anyhow!("{}: this is a Redis append-only directory, which kvcli cannot read", path.display());
-            return Err(Failure::new(Exit::BadFile, error).hint(TAKE_REDIS_SNAPSHOT));
-        }
-    }
-
     let open = || {
         let mut file = File::open(&path)?;
         let metadata = file.metadata()?;

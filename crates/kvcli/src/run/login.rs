@@ -132,11 +132,9 @@ fn ask() -> Result<String, Failure> {
 
 /// Reads one line of standard input, which may be a file with a byte order mark or in UTF-16.
 fn first_line() -> io::Result<String> {
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_until(b'\n', &mut bytes)?;
-    // Decode the bytes as an incomplete stream, because in UTF-16 the second byte of the newline has not been read yet.
-    let text = kvd_types::text::Decoder::default().decode(&bytes, false).map_err(io::Error::other)?;
-    String::from_utf8(text).map_err(io::Error::other)
+    let mut line = String::new();
+    crate::input::text_reader(io::stdin())?.read_line(&mut line)?;
+    Ok(line)
 }
 
 /// Copies standard input to a temporary file, because a certificate is read once to connect and again to save it.

@@ -139,7 +139,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             read::get(&connect()?, output, &keys, arguments.rev)?
         }
         Command::Set(arguments) => {
-            let sets = input::pairs(arguments, files)?;
+            let sets = input::pairs(arguments, files, &|| Ok(connect()?.client.info()?.limits))?;
             output.check_input(files)?;
             if arguments.dry_run {
                 write::dry_run(output, sets)?

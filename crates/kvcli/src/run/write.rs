@@ -63,11 +63,6 @@ fn set(
 /// Suggests an import if `file` has too many items for one batch.
 fn batch_failure(error: kvd_client::Error, file: Option<&Path>) -> Failure {
     let Some(file) = file.filter(|_| exceeded_items_max(&error).is_some()) else { return error.into() };
-    // An import cannot read the body of an mset request.
-    if file.extension().is_some_and(|extension| extension == "json" || extension == "cbor") {
-        return Failure::from(error).hint("divide the items among several files, or raise limits.batch_items_max");
-    }
-
     let file = shell_quote(file.as_os_str().as_encoded_bytes());
     Failure::from(error).hint(format!("use `kvcli import {file}`, which writes in batches"))
 }

@@ -194,7 +194,7 @@ fn read<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed: S) -> 
 /// Strips a leading byte order mark or CBOR tag, and validates the structure of CBOR.
 fn check_format(format: Format, body: &[u8]) -> Result<&[u8], InvalidMessage> {
     match format {
-        Format::Json => text::strip_bom(body).map_err(|why| malformed(format, &why)),
+        Format::Json => Ok(text::strip_bom(body)),
         Format::Cbor => {
             let body = unmarked(body);
             check_shape(body).map(|()| body).map_err(|why| malformed(format, &why))
@@ -203,7 +203,7 @@ fn check_format(format: Format, body: &[u8]) -> Result<&[u8], InvalidMessage> {
 }
 
 fn json_error(body: &[u8], why: &serde_json::Error) -> InvalidMessage {
-    match text::decode_utf8(body) {
+    match text::utf8(body) {
         _ if why.is_data() => InvalidMessage::invalid("#", brief(why)),
         Ok(_) => malformed(Format::Json, why),
         Err(why) => malformed(Format::Json, &why),
@@ -219,7 +219,7 @@ fn locate_error<'b, S: DeserializeSeed<'b>>(format: Format, body: &'b [u8], seed
     let mut track = Track::new();
     match format {
         Format::Json => {
-            let mut json = serde_json::Deserializer::from_slice(text::strip_bom(body).unwrap_or(body));
+            let mut json = serde_json::Deserializer::from_slice(text::strip_bom(body));
             drop(seed.deserialize(serde_path_to_error::Deserializer::new(&mut json, &mut track)));
         }
         Format::Cbor => {

@@ -14,7 +14,6 @@ use crate::code::INVALID_ITEM;
 use crate::collections::Line;
 use crate::database::shown;
 use crate::problem::Problem;
-use kvd_types::text;
 
 /// The format version of an export that has only strings.
 const STRINGS_VERSION: u64 = 1;
@@ -127,12 +126,8 @@ pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl,
             Err(Problem::new(INVALID_ITEM, detail))
         }
         Err(_) => {
-            let detail = match text::strip_bom(record) {
-                Err(why) if format == Format::Json => why.to_string(),
-                _ => "not an export file: expected {\"kvd_export\":1} as the first record; to load plain items, use \
-                     /v1/mset or `kvcli set --from`"
-                    .to_owned(),
-            };
+            let detail = "not an export file: expected {\"kvd_export\":1} in UTF-8 as the first record; to load plain items, \
+                          use /v1/mset or `kvcli set --from`";
             Err(Problem::new(INVALID_ITEM, detail))
         }
     }

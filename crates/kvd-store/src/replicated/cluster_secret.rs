@@ -12,8 +12,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use kvd_cluster::Links;
 use kvd_config::Config;
-use kvd_types::text::{NotText, decode_utf8};
-use tracing::warn;
+use kvd_types::text::decode_utf8;
 
 use crate::auth::tokens::secret::hash_secret;
 use crate::data_dir::secret_file;
@@ -83,17 +82,11 @@ fn forms(path: &Path, contents: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     );
 
     let mut forms = vec![bytes.to_vec()];
-    match decode_utf8(contents) {
-        Ok(text) => {
-            let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-            let text = text.trim_ascii().as_bytes();
-            forms.extend((text != bytes && text.len() >= SECRET_BYTES_MIN).then(|| text.to_vec()));
-        }
-        Err(error @ (NotText::Encoding(_) | NotText::BrokenUtf16)) => {
-            warn!("copies of the cluster secret {path} must have exactly the same bytes, because the file is {error}");
-        }
-        // The secret may be binary data, so a file that is not text needs no warning.
-        Err(_) => {}
+    // A secret that is not text has only one form.
+    if let Ok(text) = decode_utf8(contents) {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        let text = text.trim_ascii().as_bytes();
+        forms.extend((text != bytes && text.len() >= SECRET_BYTES_MIN).then(|| text.to_vec()));
     }
     Ok(forms)
 }

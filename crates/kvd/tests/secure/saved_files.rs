@@ -105,7 +105,7 @@ fn an_unusable_pem_file_is_named_with_the_cause() {
         ("cert", Vec::new(), "found an empty file"),
         ("cert", cert[..200].into(), "an -----END line is missing"),
         ("cert", cert.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte order mark"),
-        ("client_ca", [ca.as_bytes(), &encodings(&ca)[1]].concat(), "mixes UTF-8 and UTF-16"),
+        ("client_ca", [ca.as_bytes(), &encodings(&ca)[1]].concat(), "save each of its parts as UTF-8"),
     ];
 
     for (setting, contents, expected) in cases {

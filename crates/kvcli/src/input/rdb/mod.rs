@@ -14,11 +14,14 @@ use kvd_types::{Database, Ttl};
 
 use self::file::FileInput;
 use self::lines::Collection;
-use super::detect::TAKE_REDIS_SNAPSHOT;
 use super::item::{Record, Records, Text, bad};
 use super::omitted::{Partial, SkippedCounts};
 use crate::escape::escape;
 use crate::exit::Failure;
+
+/// The hint that explains how to export a Redis server's data in a format that kvcli can import.
+pub(crate) const TAKE_REDIS_SNAPSHOT: &str =
+    "take a snapshot of the running Redis server with `redis-cli --rdb dump.rdb`, then run `kvcli import dump.rdb`";
 
 /// Returns whether `head` is the start of an RDB file.
 pub(super) fn is_rdb(head: &[u8]) -> bool {

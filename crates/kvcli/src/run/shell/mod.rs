@@ -5,7 +5,7 @@ mod complete;
 mod terminal;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::io::{self, IsTerminal as _};
 use std::rc::Rc;
 
 use anyhow::Context as _;
@@ -16,7 +16,7 @@ use kvd_rest::database::Selection;
 use crate::endpoint::Endpoint;
 use crate::exit::{Exit, Failure};
 use crate::flags::{self, Cli, Command, Global};
-use crate::input::{Files, LineSplitter, TextReader};
+use crate::input::{Files, LineSplitter, read_line, text_reader};
 use crate::render::Output;
 use crate::run::options::{self, Inherited};
 use crate::run::{Connection, run, select};
@@ -55,13 +55,14 @@ pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failur
 impl Shell<'_> {
     /// Runs the commands on standard input, and stops at the first failure.
     fn script(&mut self, output: &mut Output) -> Result<Exit, Failure> {
-        let mut script = BufReader::new(TextReader::new(io::stdin()));
+        let script = text_reader(io::stdin()).context("cannot read standard input");
+        let mut script = script.map_err(|error| Failure::new(Exit::BadFile, error))?;
         let mut words = LineSplitter::default();
         let mut number = 0;
         for line_number in 1.. {
             let mut line = Vec::new();
-            let bytes = script.read_until(b'\n', &mut line).context("cannot read standard input");
-            let is_end = bytes.map_err(|error| Failure::new(Exit::BadFile, error))? == 0;
+            read_line(&mut script, &mut line, &format!("standard input:{line_number}"))?;
+            let is_end = line.is_empty();
 
             // A multi-line command is reported at its first line.
             number = if words.is_open() { number } else { line_number };

@@ -126,7 +126,7 @@ impl<'b> Commands<'b> {
 
 impl<'b> Parser<'b, '_> {
     fn body(&mut self, shape: Shape, body: &'b [u8]) -> Option<()> {
-        let mut json = Json::new(text::strip_bom(body).ok()?)?;
+        let mut json = Json::new(text::strip_bom(body))?;
         match shape {
             Shape::Single => self.command(&mut json)?,
             Shape::Pipeline => json.array(|json| self.independent_command(json))?,
@@ -197,7 +197,7 @@ impl<'b> Parser<'b, '_> {
     /// Returns the error for well-formed JSON at which the parser has stopped.
     fn invalid(&self, shape: Shape, body: &[u8]) -> Problem {
         let command = if shape == Shape::Single { "#".to_owned() } else { format!("#/{}", self.parsed) };
-        let is_array = text::strip_bom(body).is_ok_and(|body| body.trim_ascii_start().starts_with(b"["));
+        let is_array = text::strip_bom(body).trim_ascii_start().starts_with(b"[");
 
         let (pointer, expected) = match self.argument {
             Some(index) => (format!("{command}/{index}"), ARGUMENT),

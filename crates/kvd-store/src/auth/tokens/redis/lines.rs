@@ -36,7 +36,7 @@ pub(super) struct UserLine {
 /// Parses a file. Fails if it is malformed, or if it refers to other files that can define users.
 pub(super) fn parse(file: &[u8]) -> anyhow::Result<Definitions> {
     let text = text::decode(file)?;
-    text::check_line_ends(&text)?;
+    text::check_lines(&text)?;
 
     let lines = (1..).zip(text::lines(&text).map(<[u8]>::trim_ascii));
     let lines: Vec<(usize, &[u8])> = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#")).collect();
