@@ -178,7 +178,7 @@ test("an export can be imported, and an export that is too large becomes a comma
     await chooseFile(page, cbor);
     await page.getByLabel("Existing keys").selectOption("Overwrite");
     await button(page, "Import").click();
-    await sees(page, "0 created, 1 replaced");
+    await sees(page, "0 created, 2 replaced");
 
     const large = Buffer.alloc(52 << 20);
     for (let index = 0; index < 5; index++) await server.set(`large/${index}`, large);
@@ -188,22 +188,21 @@ test("an export can be imported, and an export that is too large becomes a comma
   });
 });
 
-test("an export of the whole store warns that it lacks the function libraries", async (t) => {
+test("an export of the whole store has all databases and the function libraries, and an import restores them", async (t) => {
   const server = await startServer(t);
+  await server.set("key", "exported", {}, 4);
+  await send(server, "FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('buy', function() return 1 end)");
+  const libraries = await server.json("functions");
   await inTab(server, { hash: "#server" }, async (page) => {
-    const warnings = region(page, "Export").getByRole("alert");
-    await download(page, "Export");
-    await sees(page, "Exported 0 keys");
-    assert.equal(await warnings.count(), 0);
+    const exported = await download(page, "Export");
+    await sees(page, "Exported 1 key and the function libraries");
+    await send(server, "FLUSHALL");
+    await send(server, "FUNCTION", "FLUSH");
 
-    await send(server, "FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('buy', function() return 1 end)");
-    await download(page, "Export");
-    await sees(warnings, "lacks the store's 1 function library");
-
-    await page.getByLabel("Prefix").fill("part/");
-    await download(page, "Export");
-    await sees(page, "Exported 0 keys");
-    assert.equal(await warnings.count(), 0);
+    await chooseFile(page, exported);
+    await button(page, "Import").click();
+    await sees(page, "1 created");
+    assert.deepEqual([String(await server.get("key", 4)), await server.json("functions")], ["exported", libraries]);
   });
 });
 

@@ -33,21 +33,10 @@ async function readLimited(response) {
   return null;
 }
 
-/** Returns a warning if the store is known to have libraries. The export is complete without it, so a failure is not reported. */
-async function librariesWarning() {
-  /** @type {{ sources_b64: string[] } | undefined} */
-  const libraries = await requestJson("functions").catch(() => undefined);
-  const total = libraries?.sources_b64.length;
-  if (!total) return "";
-  const lacking = `${count(total)} function ${total === 1 ? "library" : "libraries"}`;
-  return `This export lacks the store's ${lacking}. Use kvcli backup, or FUNCTION DUMP and FUNCTION RESTORE.`;
-}
-
 /** @param {{ access: ViewProps["access"], stats: Api.Stats }} props */
 export function Export({ access, stats }) {
   const action = useAction();
   const [command, setCommand] = useState("");
-  const [warning, setWarning] = useState("");
   const firstPrefix = access.readable.toSorted((a, b) => a.length - b.length)[0];
 
   /**
@@ -56,17 +45,17 @@ export function Export({ access, stats }) {
    */
   async function download(db, prefix) {
     setCommand("");
-    setWarning("");
     const stored = db === "all" ? stats.key_bytes + stats.value_bytes : databaseSize(stats, Number(db)).bytes;
     const mayFit = prefix.length > 0 || stored <= EXPORT_BYTES_MAX;
-    const chunks = mayFit && (await readLimited(await request("export", { query: { db, prefix_b64: toBase64Url(prefix) } })));
+    const query = { db, prefix_b64: toBase64Url(prefix), libraries: db === "all" && !prefix.length ? "true" : undefined };
+    const chunks = mayFit && (await readLimited(await request("export", { query })));
     if (chunks) {
       const file = new Blob(chunks);
       const keys = await declaredKeys(file);
       if (keys === null) throw new Error("The export ended early, so it was not saved. Try again.");
       saveFile([file], "kvd-export.ndjson");
-      if (db === "all" && !prefix.length) setWarning(await librariesWarning());
-      return `Exported ${plural(keys, "key")} (${size(file.size)}).`;
+      const hasLibraries = (await file.slice(0, 100).text()).includes('"libraries":{');
+      return `Exported ${plural(keys, "key")}${hasLibraries ? " and the function libraries" : ""} (${size(file.size)}).`;
     }
     const argument = prefix.length ? ` -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
     setCommand(`kvcli --url ${SERVER_URL} export --db ${db} -f kvd-export.ndjson${argument}`);
@@ -84,7 +73,6 @@ export function Export({ access, stats }) {
         </label>
         <button>Export</button>
         <${Outcome} action=${action} />
-        ${warning && html`<p class="notice" role="alert">${warning}</p>`}
         ${command && html`<pre class="wrap">${command}</pre>`}
       </form>
     <//>`;

@@ -1,4 +1,4 @@
-//! Parses and validates server URLs of the form `http://host:port`, `https://host:port` or `unix:///path`. The URL of a
+//! Parses and validates server URLs of the form `http://host:port`, `https://host[:port]` or `unix:///path`. The URL of a
 //! server behind a reverse proxy can end in a sub-path, as in `https://host/kvd`.
 
 use std::net::IpAddr;
@@ -67,8 +67,8 @@ impl Address {
             return Err(bad("the path is longer than 256 bytes"));
         }
 
-        // A proxy usually listens on the default port of the scheme, but kvd itself does not.
-        let uses_default_port = !sub_path.is_empty() && authority.as_str() == authority.host();
+        // A proxy usually listens on the default port of the scheme. A plain `http://HOST` more likely lacks kvd's own port.
+        let uses_default_port = (is_tls || !sub_path.is_empty()) && authority.as_str() == authority.host();
         if !uses_default_port && authority.port_u16().is_none_or(|port| port == 0) {
             return Err(bad("expected a port from 1 to 65535; use the form http://HOST:PORT"));
         }
@@ -138,6 +138,7 @@ mod tests {
             ("http://db.example:80", "http://db.example:80"),
             ("https://db.example:7480", "https://db.example:7480"),
             ("http://db.example:8080/a/kvd/", "http://db.example:8080/a/kvd"),
+            ("https://db.example/", "https://db.example"),
             ("https://db.example/kvd", "https://db.example/kvd"),
             ("unix:///run/kvd.sock", "unix:///run/kvd.sock"),
             ("unix:/run/my kvd.sock", "unix:///run/my kvd.sock"),
@@ -150,7 +151,6 @@ mod tests {
             ("127.0.0.1:7480", "use the form http://HOST:PORT"),
             ("localhost:7480", "use the form http://HOST:PORT"),
             ("ftp://localhost:7480", "use the form http://HOST:PORT"),
-            ("https://localhost", "expected a port from 1 to 65535; use the form http://HOST:PORT"),
             ("unix:kvd.sock", "use the form unix:///PATH/TO/SOCKET"),
             ("unix://kvd.sock", "use the form unix:///PATH/TO/SOCKET"),
             ("unix:///run/", "use the form unix:///PATH/TO/SOCKET"),

@@ -311,11 +311,19 @@ impl Client {
 
     /// See [`crate::Client::export`].
     pub fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
-        let exported = self.read(self.client.export(options))?;
+        Ok(self.download(self.read(self.client.export(options))?))
+    }
+
+    /// See [`crate::Client::export_with_libraries`].
+    pub fn export_with_libraries(&self, options: ExportOptions) -> Result<Exported, Error> {
+        Ok(self.download(self.read(self.client.export_with_libraries(options))?))
+    }
+
+    fn download(&self, exported: crate::Exported) -> Exported {
         let revision = exported.revision();
         let other_databases = exported.other_databases().to_vec();
         let store = exported.store().map(str::to_owned);
-        Ok(Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() })
+        Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() }
     }
 
     /// See [`crate::Client::import`]. `file` is read as fast as the server accepts the data.
@@ -383,6 +391,16 @@ impl Client {
     /// Calls `stats` immediately and then once per `period`, which must not be 0.
     pub fn stats_every(&self, period: Duration) -> impl Iterator<Item = Result<StatsAnswer, Error>> {
         self.every(period, crate::Client::stats)
+    }
+
+    /// See [`crate::Client::local_stats`].
+    pub fn local_stats(&self) -> Result<StatsAnswer, Error> {
+        self.read(self.client.local_stats())
+    }
+
+    /// Calls [`local_stats`](Client::local_stats) immediately and then once per `period`, which must not be 0.
+    pub fn local_stats_every(&self, period: Duration) -> impl Iterator<Item = Result<StatsAnswer, Error>> {
+        self.every(period, crate::Client::local_stats)
     }
 
     /// See [`crate::Client::total_stats`].

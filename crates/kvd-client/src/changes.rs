@@ -25,7 +25,8 @@ impl Client {
 
     /// Returns a position that includes every acknowledged write. Like an export, the request briefly locks all partitions.
     pub async fn exact_position(&self) -> Result<Position, Error> {
-        let export = Export { prefix: Key::empty(), all_databases: false, sorted: false, format: Format::Json };
+        let export =
+            Export { prefix: Key::empty(), all_databases: false, sorted: false, format: Format::Json, libraries: None };
         self.reading(Reads::Linearizable).position_of(verbs::export(&export)?).await
     }
 

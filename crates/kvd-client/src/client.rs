@@ -219,6 +219,11 @@ impl Client {
         self.unscoped(request::report(Uri::from_static("/v1/stats")), answer::document).await
     }
 
+    /// Like [`stats`](Client::stats), but covers only the server that responds even if the store has partitions.
+    pub async fn local_stats(&self) -> Result<StatsAnswer, Error> {
+        self.unscoped(request::report(Uri::from_static("/v1/stats?local=true")), answer::document).await
+    }
+
     /// Like [`stats`](Client::stats), but the data and the operation counts cover all members. Each key and each operation
     /// counts once. A member's counts start at 0 when it restarts.
     ///

@@ -2,6 +2,7 @@
 //! entire file. `kvd-rest` defines the file format.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
@@ -56,8 +57,19 @@ impl Client {
     /// # }
     /// ```
     pub async fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
+        self.open_export(options, false).await
+    }
+
+    /// Like [`export`](Client::export), but the file also has the store's function libraries, which [`import`](Client::import)
+    /// loads. The client must come from [`all_databases`](Client::all_databases).
+    pub async fn export_with_libraries(&self, options: ExportOptions) -> Result<Exported, Error> {
+        self.open_export(options, true).await
+    }
+
+    async fn open_export(&self, options: ExportOptions, with_libraries: bool) -> Result<Exported, Error> {
         let ExportOptions { prefix, sorted, format } = options;
-        let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
+        let libraries = with_libraries.then(Arc::default);
+        let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format, libraries };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
 
         let revisions = answer::revision(answer.headers()).zip(Position::of_response(answer.headers()));

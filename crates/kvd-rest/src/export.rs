@@ -1,13 +1,17 @@
 //! Parses `GET /v1/export` requests and encodes the response one record at a time.
 
+use std::sync::Arc;
+
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Databases, Epoch, Error, Key, Now, PageItem, Revision, Ttl};
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item, sized_bytes};
 use super::caching::NO_STORE;
+use super::code::BAD_QUERY;
 use super::collections::{Lines, NextWork, PAGE_BYTES};
 use super::database::Selection;
+use super::functions::Libraries;
 use super::headers::Headers;
 use super::negotiate;
 use super::problem::Problem;
@@ -28,6 +32,9 @@ pub struct Export<'a> {
     /// same file.
     pub sorted: bool,
     pub format: Format,
+    /// The function libraries for the header record, or `None` to export only keys. A request has an empty set, which the server
+    /// replaces with the store's libraries.
+    pub libraries: Option<Arc<Libraries>>,
 }
 
 impl<'a> Export<'a> {
@@ -38,6 +45,9 @@ impl<'a> Export<'a> {
         push_key(&mut url, "prefix", self.prefix.as_bytes());
         if self.sorted {
             url.push_str("&sort=key");
+        }
+        if self.libraries.is_some() {
+            url.push_str("&libraries=true");
         }
         url
     }
@@ -51,11 +61,17 @@ impl<'a> Export<'a> {
         let prefix = query.take_key("prefix", "prefix_b64")?;
         let sorted = query.take_sort()?;
 
-        // A request that selects nothing exports the whole store, so that a plain export is a complete copy of the keys.
+        // A request that selects nothing exports the whole store, so that a plain export is a complete copy.
         let default = if prefix.is_some() { Selection::One(Database::ZERO) } else { Selection::All };
         let selection = selection.unwrap_or(default);
+        let all_databases = selection == Selection::All;
+        let with_libraries = query.take_flag("libraries")? || all_databases && prefix.is_none();
+        if with_libraries && !all_databases {
+            return Err(Problem::new(BAD_QUERY, "libraries belong to the whole store, so `libraries` needs `db=all`"));
+        }
+
         let prefix = prefix.unwrap_or(Key::empty()).in_database(selection.one().unwrap_or_default());
-        Ok(Export { prefix, all_databases: selection == Selection::All, sorted, format })
+        Ok(Export { prefix, all_databases, sorted, format, libraries: with_libraries.then(Arc::default) })
     }
 
     pub fn databases(&self) -> Databases {
@@ -170,7 +186,9 @@ impl ExportEncoder {
     pub fn begin(export: &Export<'_>, revision: Revision, has_collections: bool, to: &mut Vec<u8>) -> ExportEncoder {
         let encoder = ExportEncoder { format: export.format, items: 0 };
         let revision = (!export.sorted).then_some(revision);
-        encoder.push(encode_begin_record(export.format, revision, export.all_databases, has_collections), to);
+        let libraries = export.libraries.as_deref().cloned().unwrap_or_default();
+        encoder
+            .push(encode_begin_record(export.format, revision, export.all_databases, has_collections, libraries), to);
         encoder
     }
 

@@ -13,6 +13,7 @@ use super::body::{
 };
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
 use super::collections::{Line, Member};
+use super::functions::Libraries;
 use super::headers::Headers;
 pub use super::member_writes::restore::collection_bytes;
 use super::negotiate;
@@ -165,6 +166,8 @@ enum State {
 pub struct ImportChunk<'b> {
     /// The number of bytes consumed. The caller must pass the remainder again, followed by more input.
     pub bytes: usize,
+    /// The function libraries to load before `commands`, if the chunk has the header record.
+    pub libraries: Libraries,
     /// The writes to apply: a set for each string, and a transaction for each collection. A key may appear more than once.
     pub commands: Vec<Command<'b>>,
     /// The line to apply after `commands`, if the chunk ends with a line of a large collection.
@@ -276,10 +279,11 @@ impl ImportReader {
 
         match self.state {
             State::Begin => {
-                let (ttl, all_databases) = decode_begin_record(self.import.format, record)?;
+                let (ttl, all_databases, libraries) = decode_begin_record(self.import.format, record)?;
                 if all_databases && let Some(target) = self.target {
                     return Err(merge_error("the file contains items from all databases", target));
                 }
+                chunk.libraries = libraries;
                 self.ttl = ttl;
                 self.state = State::Items;
                 Ok(())

@@ -274,12 +274,12 @@ impl<'a> Query<'a> {
         name.ok_or_else(|| Problem::new(BAD_QUERY, "`name` must be a token name, as listed by GET /v1/admin/tokens"))
     }
 
-    /// Returns whether the query has `wait=true`.
-    pub(crate) fn take_wait(&mut self) -> Result<bool, Problem> {
-        match self.take("wait").as_deref() {
+    /// Returns whether the query has `NAME=true`.
+    pub(crate) fn take_flag(&mut self, name: &str) -> Result<bool, Problem> {
+        match self.take(name).as_deref() {
             None => Ok(false),
             Some(b"true") => Ok(true),
-            Some(_) => Err(Problem::new(BAD_QUERY, "`wait` must be `true`")),
+            Some(_) => Err(Problem::new(BAD_QUERY, format!("`{name}` must be `true`"))),
         }
     }
 

@@ -114,6 +114,8 @@ pub enum RequestKind<'a> {
     Functions(crate::functions::FunctionsRequest),
     /// `GET /v1/stats`
     Stats,
+    /// `GET /v1/stats?local=true`
+    LocalStats,
     /// `GET /v1/stats/totals`
     Totals,
     /// `GET /metrics`

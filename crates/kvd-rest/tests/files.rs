@@ -14,7 +14,7 @@ use crate::strategies::{entries, formats, keys};
 use crate::support::{EPOCH, expect_problem, key, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
-    let export = Export { prefix: Key::empty(), all_databases: false, sorted, format };
+    let export = Export { prefix: Key::empty(), all_databases: false, sorted, format, libraries: None };
     let mut file = Vec::new();
     let mut encoder = ExportEncoder::begin(&export, Revision(57), false, &mut file);
     for (key, entry) in items.iter().cloned() {
@@ -151,7 +151,7 @@ fn import_errors_include_the_line_number() {
     let table = [
         (String::new(), 0, "incomplete-file", "the file is empty"),
         (format!("{item}{end}"), 0, "invalid-item", "line 1: not an export file"),
-        (format!("{{\"kvd_export\":3}}\n{item}{end}"), 0, "invalid-item", "line 1: the file has format version 3"),
+        (format!("{{\"kvd_export\":4}}\n{item}{end}"), 0, "invalid-item", "line 1: the file has format version 4"),
         (format!("{begin}{item}"), 1, "incomplete-file", "the file is truncated: its last record"),
         (
             format!("{begin}{item}{item}{end}"),
@@ -236,7 +236,7 @@ fn import_error_reports_processed_items() {
 fn export_and_import_urls_round_trip() {
     for prefix in [key(""), key("user/&é"), key(b"\x00\xff")] {
         for (sorted, format) in [(false, Format::Json), (true, Format::Cbor)] {
-            let expected = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
+            let expected = Export { prefix: prefix.clone(), all_databases: false, sorted, format, libraries: None };
             let accept = [("accept", format.sequence_type())];
             with_request(&format!("GET {}", expected.url()), &accept, |request| {
                 let RequestKind::Export(export) = request.unwrap().operation else { panic!("expected an export") };

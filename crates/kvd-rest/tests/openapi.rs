@@ -218,7 +218,7 @@ fn server_accepts_every_documented_parameter() {
             // Also send all parameters together, except for combinations that the descriptions forbid, such as two
             // conditions on a write, a condition on a wait, or an old revision inside a transaction.
             let is_together = |parameter: &Value| {
-                let is_left_out = parameter["name"] == "Kvd-Tx" || parameter["name"] == "If-None-Match";
+                let is_left_out = matches!(parameter["name"].as_str(), Some("Kvd-Tx" | "If-None-Match" | "libraries"));
                 let is_wait_of_pop = parameter["name"] == "wait" && path.starts_with("/v1/pop");
                 !is_left_out && !is_wait_of_pop && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
             };

@@ -84,7 +84,7 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Activity(ActivityRequest::Clients(_), _) => "clients",
         RequestKind::Activity(ActivityRequest::CloseClient(_), _) => "close client",
         RequestKind::Watch(_) => "watch",
-        RequestKind::Stats => "stats",
+        RequestKind::Stats | RequestKind::LocalStats => "stats",
         RequestKind::Totals => "totals",
         RequestKind::Metrics => "metrics",
         RequestKind::Activity(ActivityRequest::Samples(_), _) => "samples",

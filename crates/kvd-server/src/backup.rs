@@ -114,7 +114,8 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
     let libraries = sources(&*list_libraries(store, &Principal::Anyone).await?);
 
     let origin = |revision| Reply::Origin(Origin { store: store.epoch().to_string(), revision, tokens, libraries });
-    let export = Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor };
+    let export =
+        Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor, libraries: None };
     let account = Account::new(&CLIENTS, None);
     match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, Some(&account)).await? {
         Exporting::Local { revision, first, .. } => {

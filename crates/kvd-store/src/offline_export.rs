@@ -24,7 +24,7 @@ pub struct OfflineExport {
 impl OfflineExport {
     /// Starts an export of the keys with `prefix`. Only the export of a partitioned store may have several stores.
     pub fn new(prefix: Key<'static>, is_partitioned: bool) -> OfflineExport {
-        let export = Export { prefix, all_databases: true, sorted: false, format: Format::Json };
+        let export = Export { prefix, all_databases: true, sorted: false, format: Format::Json, libraries: None };
         OfflineExport { export, is_partitioned, encoder: None, keys: 0 }
     }
 

@@ -53,7 +53,7 @@ fn describe(
             ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
         };
         format!(
-            "its certificate {problem} {trusted}. Trust {file} (use kvcli login --cacert FILE, or `ca_file` in \
+            "its certificate {problem} {trusted}. Trust {file} (use kvcli --cacert FILE, or `ca_file` in \
              the client library)"
         )
     };

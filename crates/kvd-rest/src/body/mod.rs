@@ -35,6 +35,7 @@ mod health;
 mod history;
 mod item;
 pub(crate) mod json_text;
+pub(crate) mod libraries;
 mod line;
 mod member;
 mod member_write;
@@ -55,7 +56,6 @@ pub use answer::{
 pub use client_memory::{ClientMemoryStats, MemoryHolder};
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
-pub(crate) use field::Base64;
 pub use field::NoBatchForm;
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};

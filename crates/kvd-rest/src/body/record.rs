@@ -9,6 +9,7 @@ use super::change::{CHANGE_FIELD, decode_change};
 use super::codec::{InvalidMessage, decode, decode_untracked, encode, encode_sized};
 use super::field::{Object, RevisionDef, True, present};
 use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
+use super::libraries::Libraries;
 use super::line::{LINE_FIELDS, decode_line};
 use crate::code::INVALID_ITEM;
 use crate::collections::Line;
@@ -19,7 +20,10 @@ use crate::problem::Problem;
 const STRINGS_VERSION: u64 = 1;
 
 /// The format version of an export that may have collections, which older servers reject before they import anything.
-const VERSION: u64 = 2;
+const COLLECTIONS_VERSION: u64 = 2;
+
+/// The format version of an export that has function libraries.
+const VERSION: u64 = 3;
 
 /// The response to an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +55,8 @@ struct BeginWire {
     /// writing anything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all_databases: bool,
+    #[serde(default, skip_serializing_if = "Libraries::is_empty")]
+    libraries: Libraries,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,10 +72,17 @@ pub(crate) fn encode_begin_record(
     revision: Option<Revision>,
     all_databases: bool,
     has_collections: bool,
+    libraries: Libraries,
 ) -> Vec<u8> {
     let revision = revision.map(|revision| revision.0);
-    let kvd_export = if has_collections { VERSION } else { STRINGS_VERSION };
-    encode(format, &BeginWire { kvd_export, revision, default_ttl: false, all_databases })
+    let kvd_export = if !libraries.is_empty() {
+        VERSION
+    } else if has_collections {
+        COLLECTIONS_VERSION
+    } else {
+        STRINGS_VERSION
+    };
+    encode(format, &BeginWire { kvd_export, revision, default_ttl: false, all_databases, libraries })
 }
 
 /// Encodes the record for a key that holds a string.
@@ -112,12 +125,13 @@ pub enum Record<'b> {
     End(u64),
 }
 
-/// Decodes the header record. Returns the TTL for items without an expiry, and whether the file covers all databases.
-pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
+/// Decodes the header record. Returns the TTL for items without an expiry, whether the file covers all databases, and its
+/// function libraries.
+pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool, Libraries), Problem> {
     match decode_untracked::<Object<BeginWire>>(format, record) {
-        Ok(Object(BeginWire { kvd_export: STRINGS_VERSION..=VERSION, default_ttl, all_databases, .. })) => {
-            Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
-        }
+        Ok(Object(BeginWire {
+            kvd_export: STRINGS_VERSION..=VERSION, default_ttl, all_databases, libraries, ..
+        })) => Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases, libraries)),
         Ok(Object(BeginWire { kvd_export, .. })) => {
             let detail = format!(
                 "the file has format version {kvd_export}, but this server supports only versions up to \

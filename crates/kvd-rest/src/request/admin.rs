@@ -16,7 +16,7 @@ const ENTRIES_MAX: usize = 10_000;
 
 pub(super) fn stats<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(RequestKind::Stats)
+    Ok(if input.query.take_flag("local")? { RequestKind::LocalStats } else { RequestKind::Stats })
 }
 
 pub(super) fn totals<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -86,7 +86,7 @@ pub(super) fn whoami<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
 }
 
 pub(super) fn snapshot<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(RequestKind::Snapshot { wait: input.query.take_wait()? })
+    Ok(RequestKind::Snapshot { wait: input.query.take_flag("wait")? })
 }
 
 pub(super) fn metrics<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {

@@ -242,7 +242,7 @@ pub(crate) static ROUTES: &[Route] = &[
             .streamed()
             .db(DbField::Export)
             .read()
-            .fields(&["Prefix", "Sort"])
+            .fields(&["Prefix", "Sort", "WithLibraries"])
             .success_responses(&[answer(200, "The file", ResponseContent::Other(FILE, EXPORT))], &[410, 429])],
     },
     Route {
@@ -276,6 +276,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/stats"),
         endpoints: &[endpoint(Method::GET, "stats", "show one server's statistics", admin::stats)
             .local()
+            .fields(&["Local"])
             .success_responses(&[done("Stats")], &[])],
     },
     Route {

@@ -61,8 +61,10 @@ pub(super) async fn serve(
     charge.reserve(REPORT_COPIES * report_bytes_max.map_or(0, Cell::get)).await?;
 
     let response = match operation {
-        RequestKind::Stats => {
-            let stats = status::with_process(server, store.stats().await);
+        RequestKind::Stats | RequestKind::LocalStats => {
+            let is_local = matches!(operation, RequestKind::LocalStats);
+            let stats =
+                status::with_process(server, if is_local { backend.local_stats() } else { store.stats().await });
             builder.server_stats(stats, backup(), status::client_memory(server, &principal))
         }
         RequestKind::Info => builder.info(&status::info(server, backend)),
@@ -165,6 +167,7 @@ fn authorize(server: &ServerState, principal: &Principal, operation: &RequestKin
         }
         RequestKind::Activity(ActivityRequest::Clients(_), _) => principal.authorize(&Access::Settings),
         RequestKind::Stats
+        | RequestKind::LocalStats
         | RequestKind::Metrics
         | RequestKind::Info
         | RequestKind::Whoami

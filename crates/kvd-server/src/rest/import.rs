@@ -2,14 +2,16 @@
 //! `kvd-rest` parses the records.
 
 use kvd_rest::body::ImportAnswer;
+use kvd_rest::functions::Libraries;
 use kvd_rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
 use kvd_rest::problem::Problem;
 use kvd_rest::response::{Response, ResponseBuilder};
-use kvd_store::{Charge, CommandRef, Context, Importing, Principal, Store, StoreRevision, blocking};
+use kvd_store::{Charge, CommandRef, Context, Importing, LibraryOrigin, Principal, Store, StoreRevision, blocking};
 use kvd_types::{Command, Delete, KEY_BYTES_CEILING, Key};
 
 use super::body::RequestBody;
 use super::body::next_data;
+use super::functions;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::WorkerState;
 
@@ -140,13 +142,13 @@ impl Importer<'_> {
             let mut reader = self.reader.clone();
             let input = std::mem::take(&mut read.bytes);
             let parsing = blocking::run(move |_| {
-                let ImportChunk { bytes, commands, part, decode_error } =
+                let ImportChunk { bytes, libraries, commands, part, decode_error } =
                     reader.read(&input[start..], is_end, items_max);
                 let commands: Vec<_> = commands.into_iter().map(Command::into_owned).collect();
-                (bytes, commands, part, decode_error, reader, input)
+                (bytes, libraries, commands, part, decode_error, reader, input)
             });
-            let (parsed, commands, part, decode_error);
-            (parsed, commands, part, decode_error, self.reader, read.bytes) = parsing.await?;
+            let (parsed, libraries, commands, part, decode_error);
+            (parsed, libraries, commands, part, decode_error, self.reader, read.bytes) = parsing.await?;
 
             start += parsed;
             if parsed == 0 || parsed >= LARGE_BYTES {
@@ -157,6 +159,9 @@ impl Importer<'_> {
                 read.shrink();
             }
 
+            if !libraries.is_empty() {
+                Box::pin(self.load(libraries)).await?;
+            }
             if !commands.is_empty() {
                 self.store(commands, read.bytes.len()).await?;
             }
@@ -175,6 +180,18 @@ impl Importer<'_> {
                 return decode_error.map_or(Ok(()), Err);
             }
         }
+    }
+
+    async fn load(&self, libraries: Libraries) -> Result<(), Problem> {
+        let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
+        let origin = LibraryOrigin { principal: &principal, writer: self.writer };
+        let loaded = functions::import(&self.worker.server, self.store, origin, libraries, self.reader.mode()).await;
+
+        loaded.map_err(|problem| {
+            let advice = "an export of one database or prefix has no libraries";
+            let detail = format!("cannot load the file's function libraries: {}; {advice}", problem.detail());
+            problem.with_detail(detail)
+        })
     }
 
     async fn store(&mut self, commands: Vec<Command<'static>>, request_bytes: usize) -> Result<(), Problem> {

@@ -16,7 +16,7 @@ use kvd_store::{Context, Exporting, MergedExport, Principal, Store, StoreError, 
 use super::body::{Outgoing, buffered, streamed};
 use super::service::Service;
 use super::watch::WatchOptions;
-use super::{channel_body, merged_watch};
+use super::{channel_body, functions, merged_watch};
 use crate::net::timeouts::ConnectionTimer;
 
 /// The client and the store of a streaming request.
@@ -82,11 +82,19 @@ pub(super) async fn export(
     builder: &ResponseBuilder,
 ) -> Result<Response<Outgoing>, Problem> {
     let StreamRequest { service, store, principal, timer, .. } = stream;
-    let export = export.into_owned();
+    let mut export = export.into_owned();
     let cx = Context {
         reads: builder.reads(service.server.reads),
         ..Context::new(principal, &service.server.config.limits)
     };
+
+    // The export keeps the libraries, and therefore their charge, until it ends.
+    let mut libraries_charge = None;
+    if export.libraries.is_some() {
+        let (libraries, charge) = functions::list(service, store, principal, cx.reads, timer.account.charge()).await?;
+        export.libraries = Some(Arc::new(libraries));
+        libraries_charge = Some(charge);
+    }
     let exporting = store.export(&cx, export.clone(), (!builder.is_head()).then_some(&timer.account)).await?;
 
     let (revision, databases) = match &exporting {
@@ -99,7 +107,10 @@ pub(super) async fn export(
     let body = match exporting {
         Exporting::Local { first, .. } => first.map(|first| {
             let (body, writer) = channel_body::channel(timer, streaming());
-            tokio::task::spawn_local(super::export::run(*first, writer));
+            tokio::task::spawn_local(async move {
+                let _libraries_charge = libraries_charge;
+                super::export::run(*first, writer).await;
+            });
             streamed(body)
         }),
         Exporting::Merged(merged) if builder.is_head() => {
@@ -109,6 +120,7 @@ pub(super) async fn export(
         Exporting::Merged(merged) => {
             let (body, writer) = channel_body::channel(timer, streaming());
             tokio::task::spawn_local(async move {
+                let _libraries_charge = libraries_charge;
                 let mut charge = writer.account.charge_for_data();
                 merged.keep_alive_during(charge.insist(MergedExport::MEMORY_BYTES)).await;
                 charge.end_growth();

@@ -471,7 +471,8 @@ mod tests {
         }
 
         let begin = |sorted| {
-            let export = Export { prefix: Key::empty(), all_databases: false, sorted, format: Format::Json };
+            let export =
+                Export { prefix: Key::empty(), all_databases: false, sorted, format: Format::Json, libraries: None };
             Exporter::new(&engine, engine.view().unwrap(), export, &buffers)
         };
         let waiter = Waiter::default();
@@ -497,7 +498,8 @@ mod tests {
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
 
-        let export = Export { prefix: Key::empty(), all_databases: false, sorted: true, format: Format::Json };
+        let export =
+            Export { prefix: Key::empty(), all_databases: false, sorted: true, format: Format::Json, libraries: None };
         let mut exporter = Exporter::new(&engine, engine.view().unwrap(), export, &buffers);
         let waiter = Waiter::default();
         let awaited = waiter.awaited();

@@ -121,7 +121,7 @@ impl OpenExport {
         let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default())?.name;
         let prefix = self.prefix.0.clone();
         let format = if self.is_cbor { Format::Cbor } else { Format::Json };
-        let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
+        let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format, libraries: None };
         let revision = view.revision().0;
         let databases = at.storage().used_databases().iter().map(Database::number);
 

@@ -234,7 +234,8 @@ fn extract(repository: &Repository, output: &Output, manifest: &Manifest, scope:
     };
     let mut file = BufWriter::new(tempfile::tempfile().map_err(temporary_failure)?);
     let mut pending = Vec::new();
-    let export = Export { prefix: Key::empty(), all_databases: true, sorted: true, format: Format::Cbor };
+    let export =
+        Export { prefix: Key::empty(), all_databases: true, sorted: true, format: Format::Cbor, libraries: None };
     let mut encoder = ExportEncoder::begin(&export, Revision(0), true, &mut pending);
 
     let mut estimate = MemoryEstimate::default();
