@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal"
           description: >-
-            `kvcli stats` shows the error. If the disk is full, free some space. If the disk has failed, export the data, fix the
+            `kvcli stats --local` shows the error. If the disk is full, free some space. If the disk has failed, export the data, fix the
             disk and restart the server.
 
       # A full store accepts a write now and then, so the rule bridges gaps of less than a minute.

@@ -63,7 +63,7 @@ def user(lab: Lab, mode: Mode) -> User:
 
 
 def test_a_lock_and_a_subscription_outlast_the_leader(user: User, mode: Mode) -> None:
-    subscriber = user.start("subscriber", "subscribe", "app/news")
+    subscriber = user.start("subscriber", "subscribe", "app/news", "--allow-gaps")
     first = user.start("first", "lock", "app/lock", "--ttl", "20s", "--", "sh", "-c", HOLD, "first.revision")
     user.wait_for("first.revision", "\n")
     user.wait_for("subscriber.log", "subscribed")
@@ -157,7 +157,7 @@ def check_prefixes(user: User) -> None:
 
 def check_clients(user: User) -> None:
     assert user.run("clients").returncode == 6
-    subscriber = user.start("closed", "subscribe", "app/news")
+    subscriber = user.start("closed", "subscribe", "app/news", "--allow-gaps")
     user.wait_for("closed.log", "subscribed")
 
     with user.entry.connect() as connection:

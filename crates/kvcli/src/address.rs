@@ -52,6 +52,22 @@ pub(crate) struct ResolvedServer {
 
 /// Resolves the server URL and profile. `variable` reads an environment variable, so that tests can supply their own.
 pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>) -> Result<ResolvedServer, Failure> {
+    let mut server = find_with_saved_profile(global, variable)?;
+    if let Some(path) = &global.cacert {
+        server.profile.get_or_insert_default().cacert = Some(expand(path)?);
+    }
+    Ok(server)
+}
+
+/// Returns the scheme of an address that has none.
+pub(crate) fn default_scheme(global: &Global) -> &'static str {
+    if global.cacert.is_some() { "https" } else { "http" }
+}
+
+fn find_with_saved_profile(
+    global: &Global,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<ResolvedServer, Failure> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
     let profiles = config_directory(set).map(|directory| directory.join("cli.toml"));
     let profile = match (&global.url, &global.profile, set("KVD_URL"), set("KVD_PROFILE")) {
@@ -70,7 +86,7 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     }
 
     let written = as_written(global, set)?;
-    let url = url(&written)?;
+    let url = url(&normalize_with(&written, default_scheme(global)))?;
     // A profile's saved credentials are used only if the profile lists every address in the URL. If the profile file is
     // missing or invalid, the URL is used without credentials.
     let login_for = |url: &str| {

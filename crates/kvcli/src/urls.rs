@@ -66,6 +66,7 @@ fn server(url: &str) -> String {
     // Host names are case-insensitive, and paths are not.
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let authority = authority.to_ascii_lowercase();
+    let authority = authority.strip_suffix(":443").filter(|_| scheme == "https").unwrap_or(&authority);
     let loopback_port = ["localhost", "[::1]"]
         .iter()
         .find_map(|name| authority.strip_prefix(name).filter(|port| port.is_empty() || port.starts_with(':')));
@@ -114,6 +115,7 @@ mod tests {
             ("https://127.0.0.1:2,a:1", true),
             ("https://A:1", true),
             ("https://127.0.0.1/kvd/", true),
+            ("https://localhost:443/kvd", true),
             ("https://localhost/KVD", false),
             ("https://a:1/kvd", false),
             ("http://a:1", false),

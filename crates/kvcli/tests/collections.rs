@@ -32,8 +32,8 @@ fn members_are_added_printed_and_removed() {
         ("rename jobs copy", ""),
         ("members copy", "name\tAda\n"),
         ("set text=1", ""),
-        ("get --all", "text\t1\n"),
-        ("export --format env", "text=1\n"),
+        ("get --all --yes", "text\t1\n"),
+        ("export --format env --yes", "text=1\n"),
     ] {
         assert_eq!(run(&server, line), expected, "{line}");
     }
@@ -223,5 +223,34 @@ fn scores_keep_the_notation_of_earlier_versions() {
     for score in ["1766000249.039554", "100000000000000000000", "1e300"] {
         user.ok(&format!("kvcli redis zadd z {score} m"));
         assert_eq!(user.ok("kvcli members z"), format!("m\t{score}\n"));
+    }
+}
+
+#[test]
+fn members_beside_writes_shows_one_revision() {
+    const LENGTH: usize = 25_000;
+    let standalone = Server::start();
+    let cluster = kvd_testkit::Nodes::unpartitioned(2);
+    let partitions = kvd_testkit::Nodes::start(2, 2);
+
+    for server in [&standalone, &cluster[0], &cluster[1], &partitions[1]] {
+        // Before each request for a page, the relay has the oldest job removed.
+        let writer = User::at(server.url());
+        writer
+            .ok(&format!("kvcli --db 2 redis del jobs && seq {LENGTH} | xargs -n 5000 kvcli --db 2 redis rpush jobs"));
+        let url = crate::switching::mirror::relay::start_relay(server.address(), move |packet| {
+            if packet.starts_with(b"GET /v1/members") {
+                writer.ok("kvcli --db 2 pop jobs");
+            }
+        });
+        let user = User::at(url.replace("redis", "http"));
+
+        let jobs: Vec<usize> = user.ok("kvcli --db 2 members jobs").lines().map(|job| job.parse().unwrap()).collect();
+        assert!(jobs.iter().copied().eq(jobs[0]..=LENGTH));
+        let page = user.json("kvcli --db 2 members jobs");
+        assert_eq!(page["members"].as_array().unwrap().len() as u64, page["length"]);
+        if server.url() == standalone.url() {
+            assert!(user.run("kvcli --db 2 members jobs --read local", 5).starts_with("error: the key changed"));
+        }
     }
 }

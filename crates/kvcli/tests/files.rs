@@ -93,7 +93,7 @@ fn truncated_import_is_rejected_and_failed_export_leaves_no_file() {
 }
 
 #[test]
-fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others() {
+fn database_is_selected_by_flag_variable_or_profile() {
     let server = Server::start();
     let home = tempfile::tempdir().unwrap();
     fs::create_dir(home.path().join("kvd")).unwrap();
@@ -102,7 +102,6 @@ fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others()
     let script = home.path().join("script");
     fs::write(&script, "begin\nget a\ncommit\nget a --db 2\nget a\n").unwrap();
 
-    let warning = "only database 0, but there are also keys in database 1, 2: use --db all";
     for (variable, line, code, expected_stdout, expected_stderr) in [
         (None, "set a=zero", 0, "", ""),
         (None, "export -q -f backup", 0, "", ""),
@@ -118,8 +117,8 @@ fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others()
         (Some("1"), "delete --all", 2, "", "every key in database 1"),
         (None, "stats", 0, "\ndatabases.2.keys 1\n", ""),
         (None, "stats -o table", 0, "2: keys 1,", ""),
-        (None, "export -q -f backup", 0, "", warning),
-        (None, "export --db all -f backup", 0, "", ""),
+        (None, "export --format env", 2, "", "--db N"),
+        (None, "export -f backup", 0, "", ""),
         (Some("1"), "delete -q --all --yes", 0, "", ""),
         (None, "import backup --database 1", 2, "", "is a kvd export of all databases"),
         (None, "export --db all --format cbor -f packed", 0, "", ""),

@@ -136,19 +136,3 @@ fn partial_data_is_imported_only_on_request() {
         assert_eq!(kvcli(&server, &["delete", "--all", "--yes"]).2, 0);
     }
 }
-
-#[test]
-fn options_without_the_expected_effect_are_explained() {
-    let server = Server::start();
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("out.env");
-    let dump = sample("consul.json");
-    for (args, note) in [
-        (&["import", dump.as_str(), "--database", "0"][..], "--database is ignored"),
-        (&["export", "-f", file.to_str().unwrap()][..], "written as NDJSON; to write a .env file, add --format env"),
-        (&["export", "-o", "tsv"][..], "written as NDJSON; for a tab-separated table"),
-    ] {
-        let (_, stderr, code) = kvcli(&server, args);
-        assert!(code == 0 && stderr.contains(note), "{args:?}: {stderr}");
-    }
-}

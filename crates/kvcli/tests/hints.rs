@@ -213,8 +213,6 @@ fn errors_about_files_name_the_cause() {
         }
     }
     assert_eq!(user.ok("kvcli list"), "");
-
-    assert!(user.ok("kvcli export -f out.rdb").contains("written as NDJSON; kvd does not write Redis's files"));
 }
 
 #[test]

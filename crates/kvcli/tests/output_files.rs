@@ -43,7 +43,8 @@ fn tokens_and_certificates_accept_a_dash() {
 fn replaced_files_keep_their_owner_mode_and_links() {
     let (server, user) = User::with_token("--write");
     let owner = if geteuid().is_root() { "4321:4322" } else { "$(id -u):$(id -g)" };
-    let rewind = format!("kvd rewind --data-dir {} --to-revision 0 -f rewound", server.data_dir().display());
+    let rewind = format!("kvd rewind --data-dir {} --to-revision 1 -f rewound", server.data_dir().display());
+    user.ok("kvcli set A=1");
 
     for (command, file) in [
         ("kvcli export -f export", "export"),

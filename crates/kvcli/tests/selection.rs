@@ -31,7 +31,7 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
         ("persist --prefix P", 1),
         ("copy --prefix P new/", 1),
         ("export P", 1),
-        ("export P -f out", 0),
+        ("export P -f out", 1),
         ("export P --format env", 1),
         ("export P --format resp", 1),
         ("top --largest P", 0),
@@ -80,21 +80,23 @@ fn wildcards_in_real_names_get_no_advice() {
 }
 
 #[test]
-fn an_empty_export_is_reported_even_in_a_quiet_script() {
-    let (_server, user) = start();
+fn an_empty_export_replaces_no_file() {
+    let (server, user) = start();
+    user.ok("echo old > out");
 
-    for format in ["ndjson", "cbor", "resp"] {
-        let export = format!("kvcli export -q -f out --format {format}");
-        assert_eq!(user.ok(&format!("{export} user:")), "");
-        for (selection, cause) in [("users:", "no key begins with `users:`"), ("--db 1", "there are no keys")] {
-            let message = user.ok(&format!("{export} {selection}"));
-            assert_eq!(message, format!("warning: wrote an empty export to out, because {cause}\n"));
-        }
+    for format in ["ndjson", "cbor", "resp", "env"] {
+        let export = format!("kvcli export -q --format {format}");
+        let message = user.run(&format!("{export} -f out users:"), 1);
+        assert_eq!(message, "error: no key starts with `users:`, so nothing was written\n");
+        assert!(user.run(&format!("{export} -f out --db 1"), 1).contains("remove the file first"));
+        user.ok(&format!("! {export} -f new users: && test ! -e new && {export} -f new --db 1 && rm new"));
     }
 
-    let message = user.run("echo A=1 > out; kvcli export users: -q -f out --format env", 1);
-    assert_eq!(message, "error: no key starts with `users:`, so nothing was written\n");
-    assert_eq!(user.ok("cat out"), "A=1\n");
+    user.run(
+        &format!("kvd rewind --data-dir {} --to-revision 1 --prefix users: -f out", server.data_dir().display()),
+        1,
+    );
+    assert_eq!(user.ok("cat out"), "old\n");
 }
 
 #[test]
@@ -204,15 +206,14 @@ fn a_set_with_if_value_writes_only_if_every_key_has_that_value() {
 }
 
 #[test]
-fn an_export_with_the_name_of_a_compressed_file_gets_a_note() {
+fn an_export_with_the_name_of_a_compressed_file_is_refused() {
     let (_server, user) = start();
     user.ok("kvcli set NAME=1");
 
     for format in ["ndjson", "cbor", "resp", "env"] {
         let export = format!("kvcli export NAME --format {format}");
-        let note = user.ok(&format!("{export} -f 'my keys.gz' && mv 'my keys.gz' plain"));
+        let note = user.run(&format!("{export} -f plain && {export} -f 'my keys.gz'"), 2);
         assert!(note.contains("is not compressed"), "{note}");
         user.ok(&format!("{export} {} && gunzip < 'my keys.gz' | cmp - plain", suggestion(&note)));
     }
-    assert!(user.ok("kvcli export -f keys.ndjson.ZST").contains("| zstd >"));
 }

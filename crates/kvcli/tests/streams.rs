@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::timeout;
 
 use crate::backups::relay::{Relay, Victim};
+use crate::user::User;
 
 /// The time after which a wait is considered to hang.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -165,6 +166,52 @@ async fn kvcli_watch_exits_or_continues_after_a_restart() {
 #[tokio::test]
 async fn kvcli_watch_exits_or_continues_after_a_crash() {
     kvcli_reports_a_gap_after(Server::kill).await;
+}
+
+#[tokio::test]
+async fn kvcli_watch_that_falls_behind_exits_unless_it_allows_gaps() {
+    let server = Server::start_with(&SHORT_RETENTION);
+    let relay = Relay::to(server.address(), &Victim::default());
+    let mut watchers = [&["-oraw"][..], &["-oraw", "--allow-gaps"]].map(|flags| Watcher::start(&server, &relay, flags));
+    set(&server, "config/first", 1).await;
+    for watcher in &mut watchers {
+        assert_eq!(watcher.line(), "config/first");
+        watcher.signal(Signal::STOP);
+    }
+
+    // The values exceed the buffers of the sockets.
+    for _ in 0..128 {
+        set(&server, "config/large", 512 << 10).await;
+    }
+    set(&server, "config/last", 1).await;
+
+    let [strict, lenient] = &mut watchers;
+    lenient.signal(Signal::CONT);
+    while lenient.line() != "config/last" {}
+    assert!(lenient.stop().contains("were missed"));
+
+    strict.signal(Signal::CONT);
+    assert!(strict.lines.all(|line| line.unwrap() == "config/large"));
+    assert_eq!(strict.child.wait().unwrap().code(), Some(5));
+    assert!(strict.stop().contains("--allow-gaps"));
+}
+
+#[test]
+fn kvcli_subscribe_exits_after_a_lost_connection_unless_it_allows_gaps() {
+    let server = Server::start();
+    let user = User::at(server.url());
+
+    for (flag, code) in [("", 5), ("--allow-gaps", 0)] {
+        let mut session = user.on_terminal(&format!("kvcli subscribe news -n 1 {flag}; echo exit $?"));
+        session.wait_for("waiting for messages");
+        let clients = user.json("kvcli clients");
+        let stream = clients["clients"].as_array().unwrap().iter().find(|client| client["state"] == "streaming");
+        user.ok(&format!("kvcli clients close {}", stream.unwrap()["id"]));
+
+        session.wait_for("are lost");
+        user.ok("kvcli publish news 1");
+        session.wait_for(&format!("exit {code}"));
+    }
 }
 
 /// Disconnects a watch, and writes more than the server retains. Returns the watch's events until it has caught up.

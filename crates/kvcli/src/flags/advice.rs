@@ -148,7 +148,7 @@ const ACTION_TIPS: &[(&str, &str)] = &[("backup", BACKUP_TIP), ("mirror", MIRROR
 const EVERYWHERE: &[(&[&str], &str)] = &[
     (&["--port", "--host", "-p"], "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
     (&["--prefix"], "this command takes no prefix; `kvcli list PREFIX` lists the keys that have one"),
-    (&["--cacert", "--cert"], "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
+    (&["--cert"], "`kvcli login URL --cert FILE --key FILE` saves the certificate for later commands"),
     (&["--token", "--password"], "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE"),
 ];
 
@@ -327,7 +327,10 @@ mod tests {
             ("ttl k 5m", "to set a TTL, use `kvcli expire KEY 5m`"),
             ("rollback k 3", "pass the revision with --to: `kvcli rollback KEY --to 3`"),
             ("get a --port 8000", "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
-            ("get a --cacert ca.pem", "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
+            (
+                "get a --cert app.pem",
+                "`kvcli login URL --cert FILE --key FILE` saves the certificate for later commands",
+            ),
             ("SET a=1", "commands are lowercase: set"),
             ("set a --weird", ""),
             ("delet a", "a similar subcommand exists: 'delete'"),

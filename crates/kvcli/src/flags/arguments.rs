@@ -124,11 +124,15 @@ pub(crate) struct Rollback {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
-    /// Show the data and the operations of all members of a cluster
+    /// Show the data and the operations of all members of a cluster, which is the default
     ///
     /// Each key and each operation counts once. Fails if a member does not respond.
     #[arg(long)]
-    pub(crate) all_members: bool,
+    all_members: bool,
+
+    /// Show only the member that responds, which --url selects; the leader counts the writes
+    #[arg(long, conflicts_with = "all_members")]
+    pub(crate) local: bool,
 
     /// Refresh until interrupted, and show rates per second
     ///
@@ -377,10 +381,6 @@ pub(crate) struct Login {
     /// The server URL, such as https://HOST:PORT
     #[arg(value_name = "URL")]
     pub(crate) server: String,
-    /// The CA certificate that verifies the server, such as ca.pem from `kvd cert new` [default: the system's trusted
-    /// CAs]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
     /// Authenticate with this client certificate instead of a token
     #[arg(long, value_name = "FILE", requires = "key")]
     pub(crate) cert: Option<PathBuf>,

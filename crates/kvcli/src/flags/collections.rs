@@ -14,8 +14,8 @@ use crate::words::{MemberWords, OneKeyWords};
 /// Print the members of a hash, set, list, sorted set or stream
 ///
 /// Each member is one line of tab-separated, escaped columns: the field and value of a hash, the value and score of a
-/// sorted set, or the ID, fields and values of a stream's entry. A large collection is read in pages. If it changes
-/// meanwhile, kvcli prints a warning, because the output may then lack or repeat members.
+/// sorted set, or the ID, fields and values of a stream's entry. All members are read at one revision. With
+/// `--read local` or a minimum revision, a large collection that changes meanwhile is an error with exit code 5.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -71,8 +71,7 @@ pub(crate) struct Lock {
 /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
 /// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
 ///
-/// If kvcli cannot reconnect without missing changes, as after a restart of the server, it exits with 5. If it falls behind
-/// while it is connected, it prints a warning and continues.
+/// If kvcli misses changes, because it falls behind or the server restarts, it exits with 5.
 ///
 /// With COMMAND, kvcli runs it once for each burst of changes, and never twice at the same time. COMMAND reads the
 /// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
@@ -115,7 +114,7 @@ pub(crate) struct Watch {
     #[arg(long, requires = "initial")]
     pub(crate) mark_end: bool,
 
-    /// Print a warning and continue if changes were missed while reconnecting; a watch with COMMAND always continues
+    /// Print a warning and continue if changes were missed; a watch with COMMAND always continues
     #[arg(long)]
     pub(crate) allow_gaps: bool,
 
@@ -165,9 +164,9 @@ impl Watch {
 
 /// Print the messages of channels as they are published
 ///
-/// Runs until interrupted, and reconnects automatically. Messages are not stored, so those that are published while
-/// kvcli reconnects are lost, and it prints a warning. In a pipe, each message is one tab-separated line with the
-/// channel and the text. Redis clients use the same channels.
+/// Runs until interrupted. Messages are not stored, so kvcli can miss some if it loses its connection, and then exits
+/// with 5. In a pipe, each message is one tab-separated line with the channel and the text. Redis clients use the same
+/// channels.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -182,6 +181,10 @@ pub(crate) struct Subscribe {
     /// Treat each CHANNEL as a glob pattern, as PSUBSCRIBE does
     #[arg(long)]
     pub(crate) pattern: bool,
+
+    /// Print a warning and continue after a lost connection
+    #[arg(long)]
+    pub(crate) allow_gaps: bool,
 
     /// Exit after this many messages
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

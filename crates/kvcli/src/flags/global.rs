@@ -1,19 +1,27 @@
 //! The options that every command accepts.
 
+use std::path::PathBuf;
+
 use clap::{Args, ValueEnum};
 use kvd_client::Reads;
 use kvd_rest::database::Selection;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
-    /// The server: http://HOST:PORT[/PATH], HOST:PORT or unix:///PATH; separate cluster members with commas [default:
-    /// $KVD_URL, then `listen` in kvd.toml, then the URL saved by `kvcli login`, then http://127.0.0.1:7480]
+    /// The server: http://HOST:PORT[/PATH], https://HOST[:PORT][/PATH], HOST:PORT or unix:///PATH; separate cluster
+    /// members with commas [default: $KVD_URL, then `listen` in kvd.toml, then the URL saved by `kvcli login`, then
+    /// http://127.0.0.1:7480]
     #[arg(long, global = true, value_name = "URL", help_heading = "Global options")]
     pub(crate) url: Option<String>,
 
     /// Use the settings of [profile.NAME] in ~/.config/kvd/cli.toml [default: $KVD_PROFILE]
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "url", help_heading = "Global options")]
     pub(crate) profile: Option<String>,
+
+    /// The CA certificate that verifies the server, such as ca.pem from `kvd cert new`; `kvcli login` saves it [default:
+    /// `cacert` in the profile, then the system's trusted CAs]
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
+    pub(crate) cacert: Option<PathBuf>,
 
     /// The database, 0 to 15, or `all` for export, import, top and restoring a prefix [default: $KVD_DB, then `db`
     /// in the profile, then 0]
@@ -75,6 +83,7 @@ impl Global {
         Global {
             url: self.url,
             profile: self.profile,
+            cacert: self.cacert,
             db: self.db.or(shell.db),
             tx: self.tx,
             read: self.read.or(shell.read),

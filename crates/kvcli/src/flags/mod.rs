@@ -112,7 +112,7 @@ pub(crate) enum Command {
     /// Print the values of keys
     ///
     /// In a pipe, a single key prints the exact bytes of its value. Several keys print one tab-separated line each,
-    /// which `set --from - --format tsv` can read back. All values are read at the same revision. Missing keys are
+    /// which `set --from - --format tsv` can read back. Named keys are read at the same revision. Missing keys are
     /// reported on standard error and set the exit code to 1; the other keys are still printed.
     #[command(after_help = "\
 Examples:
@@ -347,17 +347,20 @@ Examples:
 
     Diff(Diff),
 
-    /// Export a consistent snapshot of a database
+    /// Export a consistent snapshot of the store, a database or a prefix
     ///
-    /// Exports all keys, or the keys that start with PREFIX, with their values, content types and expiry times. Keys
-    /// are sorted, so you can compare two exports line by line. To export every database, use --db all.
+    /// Without PREFIX or a database, the export has all databases and the function libraries. PREFIX selects keys of
+    /// one database, unless you add --db all. Keys have their values, content types and expiry times, and are sorted,
+    /// so you can compare two exports line by line.
+    ///
+    /// If no key starts with PREFIX, or if an empty export would replace FILE, the exit code is 1 and FILE is unchanged.
     #[command(after_help = "\
 Examples:
-  kvcli export --db all -f backup.ndjson
+  kvcli export -f backup.ndjson
   kvcli export user: | gzip > users.ndjson.gz
   kvcli export app/ --format env --strip-prefix -f .env
   kvcli export --format cbor -f backup.cbor
-  kvcli export --db all --format resp | redis-cli --pipe")]
+  kvcli export --format resp | redis-cli --pipe")]
     Export(Export),
 
     /// Import keys from an export, a table or another store
@@ -368,7 +371,8 @@ Examples:
     /// limit.
     ///
     /// Each key is written to the database recorded in the file. With --db N, all keys are written to database N, and
-    /// the file must contain only one database.
+    /// the file must be an export of one database. An export's function libraries are loaded first, unless you pass
+    /// --prefix. --mode selects them by name, as it selects keys.
     ///
     /// Also reads Redis and Valkey snapshots (RDB), the JSON of Consul and etcd, and wrangler's bulk files. Keys of
     /// types that kvd lacks are skipped and counted, and the exit code is 8. A file that is known to be partial
@@ -391,8 +395,8 @@ Examples:
 
     /// Show server statistics
     ///
-    /// In a cluster, the statistics cover one member, and the leader counts the writes. With partitions, the data and the
-    /// operations cover all reachable nodes.
+    /// In a cluster, the data and the operations cover all members, and the command fails if a member does not respond.
+    /// The other figures describe the member that responds.
     ///
     /// ops.get counts the keys that are read by name. It omits listings and exports, and therefore `get --prefix`.
     #[command(
@@ -402,7 +406,7 @@ Examples:
   kvcli stats
   kvcli stats | grep '^ops'
   kvcli stats --json | jq .keys
-  kvcli stats --all-members                  the totals of a cluster
+  kvcli stats --local --url db2:7480         one member of a cluster
   kvcli stats --watch                        refresh every second, with rates
   kvcli stats --watch=10s >> load.tsv"
     )]
@@ -429,9 +433,9 @@ Examples:
     /// The token is saved in a file that only you can read, in the same directory as ~/.config/kvd/cli.toml.
     #[command(after_help = "\
 Examples:
-  kvcli login https://db1.example:7480 --cacert ca.pem
-  kvcli login https://db2.example:7480 --profile db2      for `kvcli --profile db2 get KEY`
-  ssh db1 kvd token create me --admin | kvcli login https://db1.example:7480 --cacert ca.pem")]
+  kvcli login https://db1.example:7481 --cacert ca.pem
+  kvcli login https://db2.example:7481 --profile db2      for `kvcli --profile db2 get KEY`
+  ssh db1 kvd token create me --admin | kvcli login https://db1.example:7481 --cacert ca.pem")]
     Login(Login),
 
     /// Show the cluster's members, how many of them can fail, and any alarms

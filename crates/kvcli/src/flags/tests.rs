@@ -57,7 +57,7 @@ fn command_aliases_are_accepted() {
 
 #[test]
 fn unknown_flag_is_rejected() {
-    assert_eq!(parse("ping --cacert f").unwrap_err().kind(), ErrorKind::UnknownArgument);
+    assert_eq!(parse("ping --colour f").unwrap_err().kind(), ErrorKind::UnknownArgument);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::key;
 use super::tally::Tally;
 use crate::dotenv;
 use crate::exit::Failure;
-use crate::syntax::is_windows_path;
+use crate::spreadsheet::is_windows_path;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 const SEPARATORS: [char; 2] = ['=', ':'];

@@ -28,22 +28,12 @@ pub(crate) struct RateSample<'s> {
 }
 
 impl<'s> RateSample<'s> {
-    /// Computes the rates over the `seconds` since `before`. A counter that decreased is treated as reset by a server
-    /// restart.
+    /// Computes the rates over the `seconds` since `before`. If a counter has decreased, a server has restarted, so the rates are
+    /// unknown, and are reported as 0.
     pub(crate) fn new(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
-        let rates = COUNTERS.map(|(_, _, count)| {
-            let before = count(before);
-            let now = count(stats);
-            now.checked_sub(before).unwrap_or(now) as f64 / seconds
-        });
-        RateSample { stats, rates }
-    }
-
-    /// Works like [`new`](Self::new) for the totals of several members. If one of them has restarted, the rates are unknown, and
-    /// are reported as 0.
-    pub(crate) fn of_totals(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
         let has_decreased = COUNTERS.iter().any(|(_, _, count)| count(stats) < count(before));
-        RateSample::new(if has_decreased { stats } else { before }, stats, seconds)
+        let before = if has_decreased { stats } else { before };
+        RateSample { stats, rates: COUNTERS.map(|(_, _, count)| (count(stats) - count(before)) as f64 / seconds) }
     }
 
     /// Returns the sample as a human-readable report.
@@ -120,10 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn counters_restart_from_zero_after_a_server_restart() {
+    fn rates_are_zero_after_a_server_restart() {
         let before = stats(100, 40);
         let now = stats(10, 10);
-        assert_eq!(RateSample::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
-        assert_eq!(RateSample::of_totals(&before, &now, 1.0).rates[..2], [0.0, 0.0]);
+        assert_eq!(RateSample::new(&before, &now, 1.0).rates[..2], [0.0, 0.0]);
     }
 }

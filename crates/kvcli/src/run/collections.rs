@@ -1,79 +1,13 @@
-//! The `members`, `add`, `remove` and `pop` commands, and `incr` for a member.
+//! The `add`, `remove` and `pop` commands, and `incr` for a member.
 
-use kvd_client::{
-    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, PopOptions, Revision, Ttl,
-    ValueType,
-};
+use kvd_client::{Bytes, ChangeOptions, End, Key, Member, MembersChanged, PopOptions, Ttl, ValueType};
 use kvd_rest::body::{Format, Message};
-use kvd_types::LIST_ITEMS_MAX;
 
 use super::{Connection, ScalarResult, modify, read};
-use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Add, Members, Pop};
+use crate::flags::{Add, Pop};
 use crate::input::MemberIncrement;
 use crate::render::{self, Output, View};
-
-pub(super) fn members(
-    client: &Connection,
-    output: &mut Output,
-    key: &Key<'_>,
-    name: Option<Vec<u8>>,
-    arguments: &Members,
-) -> Result<Exit, Failure> {
-    let mut options = MemberOptions::default();
-    options.name = name;
-    options.revision = arguments.rev.map(Revision);
-    options.reverse = arguments.reverse;
-    options.min_score = arguments.min_score;
-    options.max_score = arguments.max_score;
-    let mut wanted = arguments.limit.map_or(usize::MAX, |limit| limit as usize);
-
-    // The first page. For JSON output, it collects the members of all pages.
-    let mut first: Option<MemberPage> = None;
-    let mut has_changed = false;
-    while wanted > 0 {
-        options.limit = Some(wanted.min(LIST_ITEMS_MAX));
-        let Some(mut page) = client.members(key, &options)? else {
-            has_changed = true;
-            break;
-        };
-        if let Some(name) = &options.name
-            && page.members.is_empty()
-        {
-            return Err(Failure::new(
-                Exit::Missing,
-                anyhow::anyhow!("the {} has no member `{}`", page.value_type, escape(name)),
-            ));
-        }
-
-        let mut members = std::mem::take(&mut page.members);
-        let cursor = page.cursor.take();
-        let etag = page.etag;
-        members.truncate(wanted);
-        wanted -= members.len();
-        let first = first.get_or_insert(page);
-        has_changed |= first.etag != etag;
-        match output.view {
-            View::Json => first.members.append(&mut members),
-            _ => print(output, &members)?,
-        }
-
-        let Some(cursor) = cursor else { break };
-        options.cursor = cursor;
-    }
-
-    let Some(first) = first else { return modify::missing(output, key) };
-    if output.view == View::Json {
-        output.json(&first.encode(Format::Json, false))?;
-    } else if output.view.is_human_readable() && options.name.is_none() {
-        output.note(format_args!("{} of length {}", first.value_type, first.length))?;
-    }
-    if has_changed {
-        output.warn("the key changed while it was being read, so the output may lack or repeat members")?;
-    }
-    Ok(Exit::Ok)
-}
 
 fn print(output: &mut Output, members: &[Member]) -> std::io::Result<()> {
     for member in members {

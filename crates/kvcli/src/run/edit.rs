@@ -181,6 +181,7 @@ fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
         kvd_rest::ttl::to_text(set.ttl).map(|ttl| format!(" --ttl {ttl}")),
         global.url.as_deref().map(|url| format!(" --url {}", quoted(url))),
         global.profile.as_deref().map(|profile| format!(" --profile {}", quoted(profile))),
+        global.cacert.as_ref().map(|path| format!(" --cacert {}", shell_quote(path.as_os_str().as_bytes()))),
         global.db.and_then(|selection| selection.one()).map(|database| format!(" --db {database}")),
     ];
     let options: String = options.into_iter().flatten().collect();

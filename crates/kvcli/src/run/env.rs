@@ -10,7 +10,7 @@ use kvd_rest::import::ImportReader;
 use kvd_types::Ttl;
 
 use super::Connection;
-use super::files::{empty_export, into_file, report_file};
+use super::files::{allow_empty, export_refused, write_export};
 use crate::dotenv::{self, WriteError};
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
@@ -51,13 +51,15 @@ pub(super) fn export(
     prefix: &[u8],
     arguments: &Export,
 ) -> Result<Exit, Failure> {
-    if connection.selection == Some(Selection::All) {
+    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
+    let pieces = connection.require_no_tx("an export")?.export(options).map_err(export_refused)?;
+    let omits_databases = connection.selection.is_none() && prefix.is_empty() && !pieces.other_databases().is_empty();
+    if omits_databases || connection.selection == Some(Selection::All) {
         return Err(Failure::usage("a .env file can hold only one database").hint("choose a database with --db N"));
     }
 
-    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
     let mut exported = Vec::new();
-    for piece in connection.require_no_tx("an export")?.export(options)? {
+    for piece in pieces {
         exported.extend_from_slice(&piece?);
     }
 
@@ -80,21 +82,19 @@ pub(super) fn export(
         }
     }
 
-    super::warn_of_collections(output, reader.items() as usize - sets.len())?;
-    if reader.items() == 0 && !prefix.is_empty() {
-        return Err(empty_export(prefix, arguments));
+    let collections = reader.items() as usize - sets.len();
+    if collections > 0 {
+        let doubt = format!("collections omitted: {collections}; a .env file has only strings, so use ndjson");
+        output.doubt([doubt])?;
+    }
+    if sets.is_empty() {
+        allow_empty(prefix, arguments)?;
     }
 
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
     let text = format(sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
         .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
-    match arguments.file() {
-        Some(path) => {
-            into_file(output, path, |file| Ok(file.write_all(text.as_bytes())?))?;
-            report_file(output, path, prefix, reader.items() == 0)?;
-        }
-        None => output.out.write_all(text.as_bytes())?,
-    }
+    write_export(output, arguments, |destination| Ok(destination.write_all(text.as_bytes())?))?;
 
     let expiring = sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
     if expiring > 0 {

@@ -9,6 +9,7 @@ use kvd_client::Format;
 use kvd_client::blocking::Exported;
 use kvd_rest::import::items_at_end;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
 use crate::exit::{Exit, Failure};
 use crate::input::Record;
@@ -25,9 +26,12 @@ pub(super) struct KeyLines<R> {
     export: R,
     number: u64,
     has_ended: bool,
+    /// The number of function libraries in the header, once it has been read.
+    pub(super) libraries: usize,
 }
 
-/// An export in which one prefix of the keys is replaced by another.
+/// An export in which one prefix of the keys is replaced by another. It has no function libraries, because those would
+/// affect the whole store.
 pub(super) struct Renamed<R> {
     export: R,
     old_prefix_bytes: usize,
@@ -72,7 +76,7 @@ fn take_key(fields: &mut BTreeMap<String, Box<RawValue>>) -> Option<Vec<u8>> {
 
 impl<R: BufRead> KeyLines<R> {
     pub(super) fn new(export: R) -> KeyLines<R> {
-        KeyLines { export, number: 0, has_ended: false }
+        KeyLines { export, number: 0, has_ended: false, libraries: 0 }
     }
 
     /// Returns the next line without decoding its value, or `None` at the end.
@@ -102,7 +106,10 @@ impl<R: BufRead> KeyLines<R> {
                     return Err(io::Error::other(format!("line {} follows the final record", self.number)));
                 }
                 Ok(Some(line)) => return Ok(Some(line)),
-                _ if self.number == 1 => {}
+                _ if self.number == 1 => {
+                    let header: Value = serde_json::from_slice(&line)?;
+                    self.libraries = header["libraries"]["sources_b64"].as_array().map_or(0, Vec::len);
+                }
                 _ if items_at_end(Format::Json, &line).is_some() => self.has_ended = true,
                 Ok(None) => return Err(io::Error::other(format!("line {} is not an item of an export", self.number))),
                 Err(error) => return Err(io::Error::other(format!("line {}: {error}", self.number))),
@@ -128,6 +135,11 @@ impl<R: BufRead> Read for Renamed<R> {
             if let Some(mut line) = KeyLine::parse(&text) {
                 line.key.splice(..self.old_prefix_bytes.min(line.key.len()), self.new_prefix.iter().copied());
                 text = line.encode()?;
+            } else if let Ok(mut header) = serde_json::from_slice::<Map<String, Value>>(&text)
+                && header.contains_key("kvd_export")
+                && header.remove("libraries").is_some()
+            {
+                text = format!("{}\n", Value::Object(header)).into_bytes();
             }
             self.line = Cursor::new(text);
         }

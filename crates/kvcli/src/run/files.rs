@@ -2,19 +2,18 @@
 
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressStyle};
-use kvd_client::blocking::{Client, Exported};
-use kvd_client::{Error, ExportOptions, StatsAnswer};
+use kvd_client::blocking::Client;
+use kvd_client::{Error, ExportOptions, Libraries, StatsAnswer, StatusCode};
 use kvd_files::{OutputFile, Readers, expand};
 use kvd_rest::body::Format;
-use kvd_rest::database::Selection;
 use kvd_rest::import::{END_BYTES, items_at_end};
+use kvd_types::Database;
 
-use super::{Connection, libraries, selection};
+use super::{Connection, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, FileFormat};
@@ -34,14 +33,12 @@ const TICK: Duration = Duration::from_millis(100);
 pub(super) fn export(
     connection: &Connection,
     output: &mut Output,
-    prefix: Vec<u8>,
+    prefix: &[u8],
     arguments: &Export,
-    has_db_flag: bool,
 ) -> Result<Exit, Failure> {
     if arguments.strip_prefix {
         return Err(Failure::usage("--strip-prefix works only with --format env"));
     }
-    let client = connection.require_no_tx("an export")?;
     let format = if arguments.format == ExportFormat::Cbor { Format::Cbor } else { Format::Json };
     let is_shown = arguments.file().is_none() && io::stdout().is_terminal();
     if format == Format::Cbor && is_shown {
@@ -49,104 +46,101 @@ pub(super) fn export(
             Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output")
         );
     }
+    let advice = format_advice(arguments, output.view).filter(|_| format == Format::Json);
+    output.doubt(advice.map(|advice| format!("the export's format is NDJSON; {advice}")))?;
 
+    let (client, libraries) = source(connection, prefix)?;
     let progress = if !output.shows_progress() || is_shown {
         ProgressBar::hidden()
     } else if prefix.is_empty() && format == Format::Json {
         // A full NDJSON export has about one line per key, so its total is known from the statistics.
-        bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
+        bar(keys_in(&client.stats()?, connection.selected_database()), "{pos}/{len} keys, {per_sec}")
     } else {
         spinner()
     };
 
-    let is_counted_in_lines = progress.length().is_some();
-    let pieces = client.export(ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format })?;
+    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format };
+    let pieces = if libraries.is_empty() { client.export(options) } else { client.export_with_libraries(options) };
+    let pieces = pieces.map_err(export_refused)?;
     let revision = pieces.revision();
-    let other_databases = pieces.other_databases().to_vec();
 
-    let mut bytes = 0;
-    let mut last = Vec::new();
-    let on_piece = |piece: &[u8]| {
-        bytes += piece.len() as u64;
-        last.extend_from_slice(&piece[piece.len().saturating_sub(END_BYTES)..]);
-        last.drain(..last.len().saturating_sub(END_BYTES));
-        let lines = || piece.iter().filter(|byte| **byte == b'\n').count() as u64;
-        progress.inc(if is_counted_in_lines { lines() } else { piece.len() as u64 });
-    };
-    match arguments.file() {
-        Some(path) => into_file(output, path, |file| copy(pieces, file, on_piece))?,
-        None => copy(pieces, &mut output.out, on_piece)?,
-    }
+    let is_counted_in_lines = progress.length().is_some();
+    let written = write_export(output, arguments, |destination| {
+        let mut bytes = 0;
+        let mut last = Vec::new();
+        for piece in pieces {
+            let piece = piece.map_err(export_interrupted)?;
+            destination.write_all(&piece)?;
+
+            bytes += piece.len() as u64;
+            last.extend_from_slice(&piece[piece.len().saturating_sub(END_BYTES)..]);
+            last.drain(..last.len().saturating_sub(END_BYTES));
+            let lines = || piece.iter().filter(|byte| **byte == b'\n').count() as u64;
+            progress.inc(if is_counted_in_lines { lines() } else { piece.len() as u64 });
+        }
+
+        if items_at_end(format, &last) == Some(0) && libraries.is_empty() {
+            allow_empty(prefix, arguments)?;
+        }
+        Ok(bytes)
+    });
     progress.finish_and_clear();
 
-    let is_empty = items_at_end(format, &last) == Some(0);
-    match arguments.file() {
-        Some(path) => report_file(output, path, &prefix, is_empty)?,
-        None if is_empty && !prefix.is_empty() => return Err(empty_export(&prefix, arguments)),
-        None => {}
-    }
-
+    let bytes = written?;
     if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
-    }
-    if format == Format::Json
-        && let Some(advice) = format_advice(arguments, output.view)
-    {
-        output.note(format_args!("the export was written as NDJSON; {advice}"))?;
-    }
-    if prefix.is_empty() && !has_db_flag {
-        warn_of_other_databases(output, connection.selected_database().unwrap_or_default().number(), &other_databases)?;
-    }
-    if prefix.is_empty()
-        && connection.selection == Some(Selection::All)
-        && let Some(warning) = libraries::export_warning(client)
-    {
-        output.warn(warning)?;
     }
     Ok(Exit::Ok)
 }
 
-/// Returns the error for an export whose prefix matches no key. A file name without -f is taken as a prefix, and the user must
-/// not rely on the empty export as a backup.
-pub(super) fn empty_export(prefix: &[u8], arguments: &Export) -> Failure {
-    let result =
-        if arguments.format == ExportFormat::Env { ", so nothing was written" } else { ": the export is empty" };
-    let error = anyhow::anyhow!("no key starts with `{}`{result}", escape(prefix));
-
-    let file_advice = arguments.file().is_none().then_some("to name the output file, use -f FILE");
-    let hint = selection::pattern_advice(prefix).or(file_advice).map(str::to_owned);
-    Failure { hint, ..Failure::new(Exit::Missing, error) }
+/// Returns the client for an export, and the libraries that belong in it. Without a prefix or a database, an export has the whole
+/// store.
+pub(super) fn source(connection: &Connection, prefix: &[u8]) -> Result<(Client, Libraries), Failure> {
+    let client = connection.require_no_tx("an export")?;
+    if !prefix.is_empty() || connection.selected_database().is_some() {
+        return Ok((client.clone(), Libraries::default()));
+    }
+    Ok((client.all_databases(), client.libraries().map_err(export_refused)?.unwrap_or_default()))
 }
 
-/// Reports an exported file that has no keys, or is not compressed although its name says so.
-pub(super) fn report_file(output: &mut Output, path: &Path, prefix: &[u8], is_empty: bool) -> io::Result<()> {
-    let name = shell_quote(path.as_os_str().as_bytes());
-    if is_empty {
-        output.warn(format_args!("wrote an empty export to {name}, because {}", selection::no_match(prefix)))?;
-    }
-
-    let extension = path.extension().unwrap_or_default();
-    if let Some((_, program)) = COMPRESSORS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) {
-        output.note(format_args!(
-            "note: {name} is not compressed; to compress it, omit -f and add `| {program} > {name}`"
-        ))?;
-    }
-    Ok(())
+/// Converts an error that occurs before an export starts.
+pub(super) fn export_refused(error: Error) -> Failure {
+    let hint = match error.status() {
+        Some(StatusCode::FORBIDDEN) => {
+            "to export only the keys that you may read, add --db N or a PREFIX; `kvcli whoami` shows your permissions"
+        }
+        Some(StatusCode::BAD_REQUEST) if error.to_string().contains("libraries") => {
+            "to export function libraries, upgrade the server, or use `kvcli backup create`"
+        }
+        _ => return error.into(),
+    };
+    Failure::from(error).hint(hint)
 }
 
-/// Warns if other databases have keys, because without a prefix or --db the user may assume that the export contains all
-/// databases.
-pub(super) fn warn_of_other_databases(output: &mut Output, database: u8, others: &[u8]) -> io::Result<()> {
-    if others.is_empty() {
+/// Fails if an export that has turned out to be empty has a prefix, or would replace a file's contents. A file name without -f is
+/// taken as a prefix, and the user must not rely on that export as a backup.
+pub(super) fn allow_empty(prefix: &[u8], arguments: &Export) -> Result<(), Failure> {
+    let path = arguments.file().map(expand).transpose()?;
+    let has_contents =
+        path.as_ref().is_some_and(|path| path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0));
+    if prefix.is_empty() && !has_contents {
         return Ok(());
     }
 
-    let others: Vec<String> = others.iter().map(u8::to_string).collect();
-    output.warn(format_args!(
-        "this export contains only database {database}, but there are also keys in database {}: use --db all to export \
-         every database",
-        others.join(", ")
-    ))
+    let cause = if prefix.is_empty() {
+        "there are no keys".to_owned()
+    } else {
+        format!("no key starts with `{}`", escape(prefix))
+    };
+    let (result, advice) = match path {
+        Some(_) if prefix.is_empty() => {
+            ("nothing was written", Some("to write an empty export, remove the file first"))
+        }
+        Some(_) => ("nothing was written", None),
+        None => ("the export is empty", Some("to name the output file, use -f FILE")),
+    };
+    let hint = selection::pattern_advice(prefix).or(advice).map(str::to_owned);
+    Err(Failure { hint, ..Failure::new(Exit::Missing, anyhow::anyhow!("{cause}, so {result}")) })
 }
 
 /// Explains how to get the format that the file name or `-o` suggests, if that format is not NDJSON.
@@ -169,22 +163,13 @@ fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
     }
 }
 
-/// Returns the number of keys in the selected databases.
-fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
-    match selection.and_then(Selection::one).unwrap_or_default().number() {
-        _ if selection == Some(Selection::All) => stats.keys,
-        0 => stats.keys.saturating_sub(stats.databases.values().map(|database| database.keys).sum()),
-        number => stats.databases.get(&number).map_or(0, |database| database.keys),
+/// Returns the number of keys in a database, or in all of them.
+fn keys_in(stats: &StatsAnswer, database: Option<Database>) -> u64 {
+    match database.map(Database::number) {
+        None => stats.keys,
+        Some(0) => stats.keys.saturating_sub(stats.databases.values().map(|database| database.keys).sum()),
+        Some(number) => stats.databases.get(&number).map_or(0, |database| database.keys),
     }
-}
-
-fn copy(pieces: Exported, to: &mut dyn Write, mut on_piece: impl FnMut(&[u8])) -> Result<(), Failure> {
-    for piece in pieces {
-        let piece = piece.map_err(export_interrupted)?;
-        to.write_all(&piece)?;
-        on_piece(&piece);
-    }
-    Ok(to.flush()?)
 }
 
 /// Converts an error that occurs while an export is being downloaded.
@@ -194,12 +179,20 @@ pub(super) fn export_interrupted(error: Error) -> Failure {
     Failure::from(error).hint(hint)
 }
 
-/// Writes a file atomically. An existing file is unchanged until the new file is complete.
-pub(super) fn into_file<T>(
+/// Writes an export to standard output, or atomically to its file. An existing file is unchanged unless `write` succeeds.
+pub(super) fn write_export<T>(
     output: &mut Output,
-    path: &Path,
+    arguments: &Export,
     write: impl FnOnce(&mut dyn Write) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    let Some(path) = arguments.file() else { return write(&mut output.out) };
+    let extension = path.extension().unwrap_or_default();
+    if let Some((_, program)) = COMPRESSORS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) {
+        let name = shell_quote(path.as_os_str().as_bytes());
+        let doubt = format!("an export is not compressed; to compress it, omit -f and add `| {program} > {name}`");
+        output.doubt([doubt])?;
+    }
+
     let path = expand(path)?;
     let failed = |error| {
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))

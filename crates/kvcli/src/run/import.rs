@@ -159,6 +159,7 @@ impl ImportFile {
 /// Prints the keys of the file.
 fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<Exit, Failure> {
     let mut count = 0;
+    let mut libraries = 0;
     let name = file.name.clone();
     let tally = file.tally.clone();
     let left_out = file.read_lines(|lines| {
@@ -168,6 +169,7 @@ fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<
                 count += 1;
             }
         }
+        libraries = lines.libraries;
         Ok(())
     })?;
 
@@ -178,8 +180,9 @@ fn dry_run(file: ImportFile, arguments: &Import, output: &mut Output) -> Result<
         "{} would be sent, which the server can still reject or skip; nothing was sent",
         count_of_keys(count)
     ))?;
-    if let Some(libraries) = take_libraries(&left_out, arguments) {
-        output.note(format_args!("{} would be loaded", count_of_libraries(libraries.sources.len())))?;
+    libraries += take_libraries(&left_out, arguments).map_or(0, |libraries| libraries.sources.len());
+    if libraries > 0 {
+        output.note(format_args!("{} would be loaded", count_of_libraries(libraries)))?;
     }
     if !left_out.is_empty() {
         return Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{name}: would skip: {left_out}")));

@@ -30,11 +30,11 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
 
     let is_stdin = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| path.as_os_str() == "-");
-    if is_stdin(&login.cacert) && login.cert.is_none() && !io::stdin().is_terminal() {
+    if is_stdin(&global.cacert) && login.cert.is_none() && !io::stdin().is_terminal() {
         return Err(Failure::usage("standard input cannot hold both the CA certificate and the token")
             .hint("pass a file name to --cacert"));
     }
-    let spool = [&login.cacert, &login.cert, &login.key].into_iter().any(is_stdin).then(spool_stdin).transpose();
+    let spool = [&global.cacert, &login.cert, &login.key].into_iter().any(is_stdin).then(spool_stdin).transpose();
     let spool = spool.context("cannot read standard input").map_err(|error| Failure::new(Exit::BadFile, error))?;
 
     let file = |path: &Option<PathBuf>| match &spool {
@@ -50,9 +50,9 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
         })
     };
     let mut profile = Profile {
-        url: urls::normalize(&login.server),
+        url: urls::normalize_with(&login.server, address::default_scheme(global)),
         db: global.db.map(single_database).transpose()?.map(Database::number),
-        cacert: file(&login.cacert)?,
+        cacert: file(&global.cacert)?,
         cert: file(&login.cert)?,
         key: file(&login.key)?,
         plain: login.plain,
@@ -94,7 +94,7 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let saved = profile::named(&file, &name)?;
 
     // The environment or a kvd.toml may take precedence over the saved profile.
-    let bare = Global { url: None, profile: None, ..global.clone() };
+    let bare = Global { url: None, profile: None, cacert: None, ..global.clone() };
     let is_default = address::find(&bare, variable).is_ok_and(|found| found.profile.as_ref() == Some(&saved));
     let command = if is_default { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
     let unless = if is_default && name == DEFAULT {

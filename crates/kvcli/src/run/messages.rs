@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvd_client::Delivery;
 use serde_json::{Map, Value};
 
+use super::watch::GAP_HINT;
 use super::{Connection, redis};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
@@ -33,9 +34,11 @@ pub(super) fn subscribe(client: &Connection, output: &mut Output, arguments: &Su
     for delivery in deliveries {
         match delivery? {
             Delivery::Subscribed(name) if name == names[0] && has_subscribed => {
-                output.warn(
-                    "subscribed again after a lost connection; messages that were published meanwhile are lost",
-                )?;
+                let gap = "subscribed again after a lost connection; messages that were published meanwhile are lost";
+                if !arguments.allow_gaps {
+                    return Err(Failure::new(Exit::Conflict, anyhow::Error::msg(gap)).hint(GAP_HINT));
+                }
+                output.warn(gap)?;
             }
             Delivery::Subscribed(name) if name == names[0] => {
                 has_subscribed = true;

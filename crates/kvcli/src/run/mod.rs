@@ -7,7 +7,8 @@
 //! | `copy` | copy, rename |
 //! | `edit` | edit |
 //! | `modify` | incr, append, ttl, expire, persist |
-//! | `collections` | members, add, remove, pop |
+//! | `members` | members |
+//! | `collections` | add, remove, pop |
 //! | `redis` | redis |
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
@@ -54,6 +55,7 @@ pub(crate) mod job;
 mod libraries;
 mod lock;
 mod login;
+mod members;
 mod messages;
 mod mirror;
 mod modify;
@@ -168,7 +170,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Members(arguments) => {
             let key = input::one_key(&arguments.words.0)?;
             let name = arguments.name.as_deref().map(input::member_name).transpose()?;
-            collections::members(&connect()?, output, &key, name, arguments)?
+            members::members(&connect()?, output, &key, name, arguments, cli.global.read)?
         }
         Command::Add(arguments) => {
             let new = input::new_members(arguments, files)?;
@@ -299,22 +301,22 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             manual(directory)?
         }
         Command::Export(arguments) if arguments.format == ExportFormat::Resp => {
-            resp_export::export(connect, output, arguments, cli.global.db.is_some())?
+            resp_export::export(connect, output, arguments)?
         }
         Command::Export(arguments) => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;
             if arguments.format == ExportFormat::Env || output.view == View::Env {
                 env::export(&connect()?, output, &prefix, arguments)?
             } else {
-                files::export(&connect()?, output, prefix, arguments, cli.global.db.is_some())?
+                files::export(&connect()?, output, &prefix, arguments)?
             }
         }
         Command::Import(arguments) => import::import(connect, output, files, arguments)?,
         Command::Backup(arguments) => backup::run(connect, output, &cli.global, &arguments.command)?,
         Command::Mirror(arguments) => mirror::run(output, &cli.global, &arguments.command)?,
         Command::Stats(arguments) => match arguments.watch {
-            Some(period) => server::watch_stats(&connect()?, output, period, arguments.all_members)?,
-            None => server::stats(&connect()?, output, arguments.all_members)?,
+            Some(period) => server::watch_stats(&connect()?, output, period, arguments.local)?,
+            None => server::stats(&connect()?, output, arguments.local)?,
         },
         Command::Top(arguments) if arguments.largest => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;
@@ -385,6 +387,9 @@ impl Connection {
 
     pub(crate) fn find(global: &Global) -> Result<Connection, Failure> {
         let Connection { endpoint, client, selection, .. } = Connection::without_tx(global)?;
+        if global.cacert.is_some() && !endpoint.urls.contains("https://") {
+            return Err(Failure::usage(format!("--cacert needs an https:// URL, but the server is {}", endpoint.urls)));
+        }
         let tx = address::transaction(global.tx.as_deref(), |name| std::env::var_os(name))?;
         let tx = tx.map(|id| client.within(&id)).transpose()?;
         Ok(Connection::new(endpoint, &client, tx, selection))
@@ -440,14 +445,6 @@ impl Deref for Connection {
 
     fn deref(&self) -> &Client {
         &self.current
-    }
-}
-
-/// Reports the keys that an output of strings omits.
-fn warn_of_collections(output: &mut Output, count: usize) -> std::io::Result<()> {
-    match count {
-        0 => Ok(()),
-        _ => output.warn(format_args!("collections omitted: {count}; print a collection with `kvcli members KEY`")),
     }
 }
 

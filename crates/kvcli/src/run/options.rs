@@ -45,7 +45,8 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = Doubt> {
-    let Global { url, profile, db, tx, read, key_format: _, escapes: _, output, json, quiet: _, yes: _ } = &cli.global;
+    let Global { url, profile, cacert, db, tx, read, key_format: _, escapes: _, output, json, quiet: _, yes: _ } =
+        &cli.global;
 
     // A command that selects no database covers all databases, so `--db all` is accurate.
     let has_database = matches!(db, Some(Selection::One(_)));
@@ -55,6 +56,7 @@ fn ignored_flags(cli: &Cli, usage: &Usage) -> impl Iterator<Item = Doubt> {
     let flags = [
         ("--url", url.is_some(), usage.url, "does not connect to that server"),
         ("--profile", profile.is_some(), usage.profile, "does not connect to that server"),
+        ("--cacert", cacert.is_some(), usage.profile, "does not connect to a server"),
         ("--db", has_database, usage.db, "is not limited to one database"),
         ("--tx", tx.is_some(), usage.tx, "does not run inside a transaction"),
         ("--read", read.is_some(), usage.read, "has no choice of read consistency"),

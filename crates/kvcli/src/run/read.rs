@@ -86,7 +86,11 @@ pub(super) fn get_prefix(
         print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })
             .map_err(|failure| super::env::adjust_hint(failure, strip))?;
     }
-    super::warn_of_collections(output, collections)?;
+    if collections > 0 {
+        output.doubt([format!(
+            "collections omitted: {collections}; use `kvcli export`, or `kvcli members KEY` for each"
+        )])?;
+    }
     selection::report_matches(output, prefix, count)
 }
 

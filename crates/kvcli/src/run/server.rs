@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
 use kvd_client::{Error, StatsAnswer, WhoamiAnswer, WhoamiDetails};
 use kvd_rest::body::{Format, Message};
 
@@ -12,39 +11,23 @@ use crate::exit::{Exit, Failure};
 use crate::flags::MemberChange;
 use crate::render::{self, Output, RateSample, View};
 
-pub(super) fn stats(client: &Connection, output: &mut Output, all_members: bool) -> Result<Exit, Failure> {
-    let stats = if all_members { client.total_stats().map_err(totals_failure)? } else { client.stats()? };
-    let scope = scope(client, output, &stats, all_members)?;
-    report(output, &stats, |stats| scope.into_iter().chain(render::stats(stats)).collect())
+pub(super) fn stats(client: &Connection, output: &mut Output, is_local: bool) -> Result<Exit, Failure> {
+    let stats = if is_local { client.local_stats() } else { client.total_stats() }.map_err(stats_failure)?;
+    report(output, &stats, |stats| scope(stats, is_local).into_iter().chain(render::stats(stats)).collect())
 }
 
 /// Returns the section of a human-readable report that says which members of a cluster the statistics cover.
-fn scope(
-    client: &Connection,
-    output: &Output,
-    stats: &StatsAnswer,
-    all_members: bool,
-) -> Result<Option<render::Group>, Failure> {
-    if !output.view.is_human_readable() || stats.durability.policy != "cluster" {
-        return Ok(None);
-    }
-
-    let covered = if all_members {
-        "all members"
-    } else if has_partitions(client)? {
-        "all reachable members"
-    } else {
-        "one member; --all-members shows the totals"
-    };
-    Ok(Some(("Scope", vec![("data and operations", covered.to_owned()), ("everything else", "one member".to_owned())])))
+fn scope(stats: &StatsAnswer, is_local: bool) -> Option<render::Group> {
+    let covered = if is_local { "one member" } else { "all members" };
+    let rows = vec![("data and operations", covered.to_owned()), ("everything else", "one member".to_owned())];
+    (stats.durability.policy == "cluster").then_some(("Scope", rows))
 }
 
-fn totals_failure(error: Error) -> Failure {
-    if error.code() != Some("no-such-route") {
+fn stats_failure(error: Error) -> Failure {
+    if error.code() != Some("unhealthy") {
         return error.into();
     }
-    Failure::new(Exit::Server, anyhow!("the server is too old to report the totals of all members"))
-        .hint("upgrade the server, or run `kvcli stats` with the URL of each member")
+    Failure::from(error).hint("to show only the member at --url, add --local")
 }
 
 /// Polls the statistics until the process is interrupted or standard output is closed.
@@ -52,29 +35,21 @@ pub(super) fn watch_stats(
     client: &Connection,
     output: &mut Output,
     period: Duration,
-    all_members: bool,
+    is_local: bool,
 ) -> Result<Exit, Failure> {
-    let samples: Box<dyn Iterator<Item = Result<StatsAnswer, Failure>>> = if all_members {
-        Box::new(client.total_stats_every(period).map(|stats| stats.map_err(totals_failure)))
-    } else {
-        Box::new(client.stats_every(period).map(|stats| Ok(stats?)))
-    };
+    let samples: Box<dyn Iterator<Item = _>> =
+        if is_local { Box::new(client.local_stats_every(period)) } else { Box::new(client.total_stats_every(period)) };
 
-    let mut scope_group = None;
     let mut before: Option<(Instant, StatsAnswer)> = None;
     // The height of the previous report on the terminal, which the next report overwrites.
     let mut lines_shown = 0;
     for stats in samples {
         let now = Instant::now();
-        let stats = stats?;
-        if before.is_none() {
-            scope_group = scope(client, output, &stats, all_members)?;
-        }
+        let stats = stats.map_err(stats_failure)?;
 
         if let Some((then, earlier)) = &before {
-            let new_sample = if all_members { RateSample::of_totals } else { RateSample::new };
-            let sample = new_sample(earlier, &stats, (now - *then).as_secs_f64());
-            let groups = Vec::from_iter(scope_group.iter().cloned().chain(sample.groups()));
+            let sample = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
+            let groups = Vec::from_iter(scope(&stats, is_local).into_iter().chain(sample.groups()));
             let out = &mut output.out;
             match output.view {
                 View::Json | View::Ndjson => {

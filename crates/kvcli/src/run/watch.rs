@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::Watch;
 use crate::render::{self, Output, View};
 
-const GAP_HINT: &str = "to continue after missed changes, add --allow-gaps";
+pub(super) const GAP_HINT: &str = "to continue after such a gap, add --allow-gaps";
 
 pub(super) type Events = Box<dyn Iterator<Item = Result<TypedWatched, Error>> + Send>;
 
@@ -23,7 +23,7 @@ pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch
     Ok(Box::new(client.open_watch_all_types(options)?))
 }
 
-/// Prints changes until the process is interrupted, standard output is closed, or the watch cannot resume.
+/// Prints changes until the process is interrupted, standard output is closed, or the watch misses changes.
 pub(super) fn watch(
     connection: &Connection,
     output: &mut Output,
@@ -39,7 +39,10 @@ pub(super) fn watch(
             TypedWatched::InitialEnd(revision) if arguments.mark_end => render::initial_end(output, revision)?,
             TypedWatched::InitialEnd(_) => output.out.flush()?,
             TypedWatched::Commit(commit) => print(output, database, &commit)?,
-            TypedWatched::Lagged(lagged) => output.warn(describe_gap(lagged))?,
+            TypedWatched::Lagged(lagged) if arguments.allow_gaps => output.warn(describe_gap(lagged))?,
+            TypedWatched::Lagged(lagged) => {
+                return Err(Failure::new(Exit::Conflict, anyhow::Error::msg(describe_gap(lagged))).hint(GAP_HINT));
+            }
             other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
         }
     }

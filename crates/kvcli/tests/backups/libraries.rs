@@ -1,4 +1,4 @@
-//! Tests that backups and mirrors carry function libraries, and that exports warn of them.
+//! Tests that backups, exports and mirrors carry function libraries.
 
 use std::fs;
 
@@ -10,6 +10,7 @@ use super::schedule::{ids, location, wait_for_new_backup, wait_until};
 use super::{Operator, run_all};
 use crate::foreign::sample;
 use crate::switching::mirror::relay::{replace, start_relay};
+use crate::user::User;
 
 /// Returns a library for each word. A word is a one-letter name and a version, such as `a1`.
 pub(crate) fn libraries(words: &str) -> Libraries {
@@ -105,17 +106,58 @@ fn local_read_lists_the_libraries_without_a_quorum() {
 }
 
 #[test]
-fn export_of_a_whole_store_warns_of_libraries() {
-    let operator = Operator::new();
-    let server = Server::start();
-    let warns =
-        |line: &str| operator.fails(&server.url(), line, 0, "").contains("lacks the store's 2 function libraries");
-    run_all(&server, &["SET key 1"]);
-    assert!(!warns("export --db all"));
+fn export_has_the_whole_store_and_import_restores_it() {
+    let standalone = Server::start();
+    let cluster = Nodes::unpartitioned(2);
+    let partitions = Nodes::start(2, 2);
 
-    set(&server, "a1 b1");
-    assert!(warns("export --db all") && warns("export --format resp"));
-    assert!(!warns("export k --db all") && !warns("export k --format resp"));
+    for server in [&standalone, &cluster[0], &cluster[1], &partitions[1]] {
+        let user = User::at(server.url());
+        run_all(server, &["SET key 0", "SELECT 3", "SET key 3"]);
+        set(server, "a1 b1");
+        let whole = user.ok("kvcli export");
+
+        for format in ["ndjson", "cbor"] {
+            user.ok(&format!("kvcli export --format {format} -f all && kvcli redis flushall"));
+            set(server, "");
+            user.ok(if format == "cbor" { "kvcli import - < all" } else { "kvcli import all" });
+            assert!(has(server, "a1 b1"));
+            assert_eq!([user.ok("kvcli get key --db 3"), user.ok("kvcli export")], ["3", &whole]);
+        }
+    }
+}
+
+#[test]
+fn only_an_export_and_an_import_of_the_whole_store_have_libraries() {
+    let (_server, user) = User::with_token("--write --db 0");
+    let admin = |line: &str| user.ok(&format!("export KVD_TOKEN=$(cat admin); {line}"));
+    let load = |word| {
+        let source = String::from_utf8(libraries(word).sources.pop_first().unwrap()).unwrap();
+        admin(&format!("kvcli redis function load replace \"{source}\n--$(seq -s - 20000)\""));
+    };
+    assert!(admin("kvcli set key=1 && kvcli export").starts_with(r#"{"kvd_export":1,"all_databases":true}"#));
+    load("a1");
+    load("b1");
+
+    let has_libraries = |flags: &str| admin(&format!("kvcli export {flags}")).contains("sources_b64");
+    assert_eq!(["", "--db all", "--db 0", "k --db all"].map(has_libraries), [true, true, false, false]);
+    assert_eq!(admin("kvcli export --format resp").matches("FUNCTION\r\n$4\r\nLOAD\r\n$7\r\nREPLACE").count(), 2);
+    assert!(
+        admin("kvcli export -f all && kvcli import all --dry-run").contains("2 function libraries would be loaded")
+    );
+    admin("kvcli diff k -f all");
+
+    assert!(user.run("kvcli export -f all", 6).contains("add --db N"));
+    assert!(user.run("kvcli delete key && kvcli import all", 6).contains("cannot load the file's function libraries"));
+    user.run("kvcli exists key", 1);
+
+    for (flags, expected) in [("--prefix p", "2 -"), ("--mode insert", "2 1"), ("--mode replace", "1 -"), ("", "1 1")] {
+        admin("kvcli redis function flush");
+        load("a2");
+        admin(&format!("kvcli import all {flags}"));
+        let results = admin("echo $(kvcli redis fcall a 0) $(kvcli redis fcall b 0 2>/dev/null || echo -)");
+        assert_eq!(results.trim(), expected, "{flags}");
+    }
 }
 
 #[test]

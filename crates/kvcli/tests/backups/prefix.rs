@@ -99,7 +99,7 @@ fn a_refused_restore_changes_nothing() {
         assert_eq!(operator.contents(&url), contents, "{options}");
     };
 
-    refuse("--prefix=", 2, "must not be empty");
+    refuse("--prefix=", 2, "found an empty argument");
     refuse("--prefix new/", 1, "has 0 keys with the prefix `new/`");
     refuse("--prefix app/ --tokens-file tokens", 2, "cannot be used with");
     refuse("--db 0", 2, "covers all databases");

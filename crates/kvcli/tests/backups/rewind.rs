@@ -295,10 +295,11 @@ fn directory_and_replaced_file_are_named_on_standard_error() {
     let reading = format!("reading the data directory {}\n", server.data_dir().display());
     assert!(rewind(&operator, &server, "--list").1.ends_with(&reading));
 
-    let wrote = "wrote 0 keys as of revision 0 to out\n";
-    assert_eq!(rewind(&operator, &server, "--to-revision 0 -f out"), (true, format!("{wrote}{reading}")));
+    operator.ok(&server.url(), "set a=1");
+    let wrote = "wrote 1 key as of revision 1 to out\n";
+    assert_eq!(rewind(&operator, &server, "--to-revision 1 -f out"), (true, format!("{wrote}{reading}")));
     let replaced = format!("{wrote}{reading}replaced the existing file out\n");
-    assert_eq!(rewind(&operator, &server, "--to-revision 0 -f out"), (true, replaced));
+    assert_eq!(rewind(&operator, &server, "--to-revision 1 -f out"), (true, replaced));
 }
 
 #[test]

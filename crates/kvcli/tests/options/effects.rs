@@ -43,7 +43,7 @@ fn the_only_database_with_keys_is_replaced_although_it_is_selected() {
 }
 
 /// Commands whose documented meaning is probably not the intended one, and a part of their errors.
-const DOUBTFUL: [(&str, &str); 22] = [
+const DOUBTFUL: [(&str, &str); 26] = [
     ("kvcli redis del k --dry-run", "for data, write `kvcli redis -- COMMAND"),
     ("kvcli redis del k --db=1", "for an option, put it before the command"),
     ("kvcli redis del k -n", "`-n` looks like an option"),
@@ -64,6 +64,10 @@ const DOUBTFUL: [(&str, &str); 22] = [
     ("kvcli backup create -", "write ./-"),
     ("kvcli --json set k=new -o tsv", "--output is ignored"),
     ("kvcli export -o env --format cbor --db 1", "--format is ignored"),
+    ("kvcli export -f out.env", "to write a .env file, add --format env"),
+    ("kvcli export -o tsv", "for a tab-separated table"),
+    ("kvcli export -f out.rdb", "kvd does not write Redis's files"),
+    ("kvcli export -q -f out.ndjson.ZST", "| zstd >"),
     ("kvcli --db 1 slow --reset", "--db is ignored"),
     ("KVD_DB=1 kvcli access read-write", "add --db all"),
 ];

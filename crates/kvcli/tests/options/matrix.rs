@@ -60,7 +60,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("lock k -- true", "aaaar aaa rr w ww"),
     ("subscribe c", "aaaar w.. rr w .."),
     ("publish c m", "aaaar waa rr w .."),
-    ("export", "aaaar aaa rr a .."),
+    ("export", "aaaar aaa rr a .r"),
     ("export --format cbor", "aaaar aaa rr a ww"),
     ("import pairs.env", "aaaar aaa rr w .."),
     ("backup create saved", "aaaar r.. rr . .."),

@@ -337,7 +337,11 @@ fn keys_and_fields_that_expire_before_they_are_loaded_stay_deleted() {
 
     for flavor in Flavor::ALL {
         let target = RedisServer::start(flavor, "");
-        run_with_export(export.to_owned(), &format!("{EXPORT_ALL} | {}", pipe_into(flavor, &target)), 0);
+        run_with_export(
+            export.to_owned(),
+            &format!("kvcli export --db 0 --format resp | {}", pipe_into(flavor, &target)),
+            0,
+        );
 
         let mut connection = target.connect();
         assert_eq!(connection.run_line("KEYS *"), r#"["hash"]"#);
@@ -353,7 +357,7 @@ fn failed_export_fails_the_pipeline() {
 
     for flavor in Flavor::ALL {
         let target = RedisServer::start(flavor, "");
-        let pipeline = format!("{EXPORT_ALL} | {}", pipe_into(flavor, &target));
+        let pipeline = format!("kvcli export --db 0 --format resp | {}", pipe_into(flavor, &target));
 
         for text in [user.run(&pipeline, 1), run_with_export(truncated.to_owned(), &pipeline, 1)] {
             assert!(text.contains("errors: 1,") && text.contains("the data is incomplete"), "{flavor:?}: {text}");
@@ -400,7 +404,7 @@ fn prefix_and_database_select_the_keys() {
         encode(&[first, second].concat()) + content_types
     );
     assert_eq!(user.ok("kvcli export -q --db 5 --format resp"), "");
-    assert!(user.ok("kvcli export --format resp").contains("there are also keys in database 2"));
+    assert!(user.ok("kvcli export --format resp").contains(&encode(&second)));
 
     let text = user.run("kvcli export out.resp --format resp", 1);
     assert!(text.contains("KVCLI-EXPORT-FAILED") && text.contains("use -f FILE"), "{text}");
@@ -409,7 +413,7 @@ fn prefix_and_database_select_the_keys() {
 #[test]
 fn file_is_written_only_when_the_export_is_complete() {
     let start = "{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n";
-    let line = "echo old > out; kvcli export -q --format resp -f out; echo $?; ls -A; cat out";
+    let line = "echo old > out; kvcli export -q --db 0 --format resp -f out; echo $?; ls -A; cat out";
 
     let text = run_with_export(format!("{start}{{\"end\":true,\"items\":1}}\n"), line, 0);
     assert_eq!(text, format!("0\nout\n{}", encode(&["SELECT 0", "SET a 1"])));
@@ -427,7 +431,7 @@ fn mistakes_get_advice() {
     for (line, code, advice) in [
         ("kvcli import data", 8, "--pipe < FILE"),
         ("kvcli import - < data", 8, "--pipe < FILE"),
-        ("kvcli export -f data.resp", 0, "add --format resp"),
+        ("kvcli export -f data.resp", 2, "add --format resp"),
         ("kvcli export a --format resp --strip-prefix", 2, "only with --format env"),
         ("kvcli export --format resp > /dev/full", 8, "cannot write the output"),
     ] {

@@ -106,7 +106,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   kvd cert client /etc/kvd/tls worker
-  curl --cacert ca.pem --cert worker.pem --key worker.key https://db1.example:7480/v1/whoami")]
+  curl --cacert ca.pem --cert worker.pem --key worker.key https://db1.example:7481/v1/whoami")]
     Client {
         /// The directory in which `kvd cert new` created the certificate authority
         dir: PathBuf,

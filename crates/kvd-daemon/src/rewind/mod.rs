@@ -215,6 +215,12 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
 
     let keys = export.finish(&mut file).with_context(cannot_write)?;
     let is_replacing = !is_stdout && path.is_file();
+    if keys == 0 && is_replacing && path.metadata()?.len() > 0 {
+        bail!(
+            "no key existed then, so {} is unchanged: check --prefix and the target, or remove the file",
+            quoted(path)
+        );
+    }
     print_warnings(file.finish().with_context(cannot_write)?);
     if is_replacing {
         note(&format!("replaced the existing file {}", quoted(path)));

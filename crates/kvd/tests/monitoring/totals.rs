@@ -1,10 +1,6 @@
 //! Tests the totals of all members, and that `kvcli stats` says what its figures cover.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
-use std::thread;
-
-use kvd_testkit::{Launch, Nodes, Server};
+use kvd_testkit::{Nodes, Server};
 use serde_json::Value;
 
 use super::{get, metrics, resp};
@@ -23,9 +19,14 @@ fn use_keys(server: &Server) {
 }
 
 fn assert_totals(server: &Server) {
-    let totals: Value = serde_json::from_str(&kvcli(server, &["stats", "--all-members", "--json"]).unwrap()).unwrap();
+    let totals: Value = serde_json::from_str(&kvcli(server, &["stats", "--json"]).unwrap()).unwrap();
     let figures = ["/keys", "/value_bytes", "/ops/set", "/ops/get", "/hits", "/ops/delete"];
     assert_eq!(figures.map(|figure| totals.pointer(figure).unwrap().as_u64().unwrap()), [4, 4, 5, 2, 1, 1], "{totals}");
+}
+
+fn local_sets(server: &Server) -> u64 {
+    let stats: Value = serde_json::from_str(&kvcli(server, &["stats", "--local", "--json"]).unwrap()).unwrap();
+    stats["ops"]["set"].as_u64().unwrap()
 }
 
 fn assert_scope(server: &Server, flags: &[&str], expected: &str) {
@@ -40,9 +41,12 @@ fn assert_no_totals_without(nodes: &mut Nodes, asked: usize, killed: usize) {
     nodes[killed].kill();
 
     assert_eq!(code(&ask(nodes[asked].address(), "GET /v1/stats/totals", b"")), "unhealthy");
-    let error = kvcli(&nodes[asked], &["stats", "--all-members"]).unwrap_err();
-    assert!(error.contains(&format!("member {id} ")) && !error.contains("ops.set"), "{error}");
-    kvcli(&nodes[asked], &["stats"]).unwrap();
+    let error = kvcli(&nodes[asked], &["stats"]).unwrap_err();
+    assert!(
+        error.contains(&format!("member {id} ")) && error.contains("--local") && !error.contains("ops.set"),
+        "{error}"
+    );
+    kvcli(&nodes[asked], &["stats", "--local"]).unwrap();
 }
 
 #[test]
@@ -59,12 +63,12 @@ fn totals_of_a_cluster_count_each_key_and_operation_once() {
     let follower = usize::from(metrics(&nodes[0])["kvd_cluster_leads"] == 1.0);
     use_keys(&nodes[follower]);
 
-    assert_eq!(get(&nodes[follower], "/v1/stats")["ops"]["set"], 0);
+    assert_eq!(local_sets(&nodes[follower]), 0);
     for node in nodes.iter() {
         assert_totals(node);
     }
-    assert_scope(&nodes[follower], &[], "one member; --all-members shows the totals");
-    assert_scope(&nodes[follower], &["--all-members"], "all members");
+    assert_scope(&nodes[follower], &["--local"], "one member");
+    assert_scope(&nodes[follower], &[], "all members");
     assert_no_totals_without(&mut nodes, follower, 1 - follower);
 }
 
@@ -76,24 +80,6 @@ fn totals_of_partitions_count_each_key_and_operation_once() {
     for node in nodes.iter() {
         assert_totals(node);
     }
-    assert_scope(&nodes[1], &[], "all reachable members");
+    assert_eq!(nodes.iter().map(local_sets).sum::<u64>(), 5);
     assert_no_totals_without(&mut nodes, 1, 0);
-}
-
-#[test]
-fn kvcli_explains_that_an_old_server_has_no_totals() {
-    let server = Server::start();
-    let problem = ask(server.address(), "GET /v1/unknown", b"").text().to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let old_server = thread::spawn(move || {
-        let (mut socket, _) = listener.accept().unwrap();
-        assert!(socket.read(&mut [0; 4096]).unwrap() > 0);
-        let head = "HTTP/1.1 404 Not Found\r\nContent-Type: application/problem+json";
-        write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n{problem}", problem.len()).unwrap();
-    });
-
-    let output = Launch::default().command("kvcli").args(["--url", &url, "stats", "--all-members"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("too old to report the totals"), "{output:?}");
-    old_server.join().unwrap();
 }

@@ -55,6 +55,25 @@ fn certificates_keys_and_tokens_are_read_in_every_encoding() {
     }
 }
 
+#[test]
+fn a_command_trusts_the_authority_in_cacert() {
+    let dir = tempfile::tempdir().unwrap();
+    succeeds(kvd(dir.path(), &["cert", "new", ".", "--host", "localhost"]));
+    let (guarded, port) = serve(dir, "");
+
+    for (flags, code) in [
+        (format!("https://localhost:{port} --cacert ca.pem"), 0),
+        (format!("localhost:{port} --cacert ca.pem"), 0),
+        (format!("https://localhost:{port}"), 3),
+        (format!("{} --cacert ca.pem", guarded.server.url()), 2),
+    ] {
+        let mut command = kvcli(&guarded);
+        command.env("KVD_TOKEN", &guarded.admin).env("KVD_CONFIG", "/dev/null");
+        command.args(["set", "a=1", "--url"]).args(flags.split(' '));
+        assert_eq!(command.output().unwrap().status.code(), Some(code), "{flags}");
+    }
+}
+
 fn kvcli(guarded: &AuthServer) -> std::process::Command {
     let mut command = guarded.server.launch().command("kvcli");
     command.env("HOME", guarded.dir.path()).env_remove("XDG_CONFIG_HOME").current_dir(guarded.dir.path());

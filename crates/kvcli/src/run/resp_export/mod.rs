@@ -14,9 +14,9 @@ use kvd_rest::body::Format;
 
 use self::commands::Translator;
 use self::records::Decoder;
+use super::Connect;
 use super::export_lines::unreadable;
-use super::files::{empty_export, export_interrupted, into_file, report_file, spinner, warn_of_other_databases};
-use super::{Connect, libraries};
+use super::files::{allow_empty, export_interrupted, export_refused, source, spinner, write_export};
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
 use crate::input::Records;
@@ -28,24 +28,13 @@ const FAILURE_COMMAND: [&[u8]; 2] = [b"KVCLI-EXPORT-FAILED", b"the data is incom
 
 /// The facts about a complete export that kvcli reports.
 struct Summary {
-    prefix: Vec<u8>,
     revision: Revision,
     keys: u64,
     /// The number of strings whose content type was dropped.
     content_types: u64,
-    /// The selected database, or 0 if all databases are selected.
-    database: u8,
-    /// The databases that have keys and were not exported.
-    other_databases: Vec<u8>,
-    libraries_warning: Option<String>,
 }
 
-pub(super) fn export(
-    connect: Connect<'_>,
-    output: &mut Output,
-    arguments: &Export,
-    has_db_flag: bool,
-) -> Result<Exit, Failure> {
+pub(super) fn export(connect: Connect<'_>, output: &mut Output, arguments: &Export) -> Result<Exit, Failure> {
     if arguments.file().is_none() && io::stdout().is_terminal() {
         return Err(Failure::usage("cannot write binary Redis commands to a terminal")
             .hint("pipe the output into `redis-cli --pipe`, or use -f FILE"));
@@ -58,28 +47,16 @@ pub(super) fn export(
             let _ = encode::command(destination, &FAILURE_COMMAND).and_then(|()| destination.flush());
         })
     };
-    let summary = match arguments.file() {
-        Some(path) => into_file(output, path, write),
-        None => write(&mut output.out),
-    };
+    let summary = write_export(output, arguments, write);
     progress.finish_and_clear();
-    let Summary { prefix, revision, keys, content_types, database, other_databases, libraries_warning } = summary?;
+    let Summary { revision, keys, content_types } = summary?;
 
-    if let Some(path) = arguments.file() {
-        report_file(output, path, &prefix, keys == 0)?;
-    }
     if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, keys: {keys}"))?;
     }
     if content_types > 0 {
         output
             .warn(format_args!("keys written without their content type, which Redis cannot store: {content_types}"))?;
-    }
-    if let Some(warning) = libraries_warning {
-        output.warn(warning)?;
-    }
-    if prefix.is_empty() && !has_db_flag {
-        warn_of_other_databases(output, database, &other_databases)?;
     }
     Ok(Exit::Ok)
 }
@@ -99,10 +76,12 @@ fn write_commands(
 
     let connection = connect()?;
     let options = ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format: Format::Json };
-    let client = connection.require_no_tx("an export")?;
-    let pieces = client.export(options)?;
+    let (client, libraries) = source(&connection, &prefix)?;
+    let pieces = client.export(options).map_err(export_refused)?;
     let revision = pieces.revision();
-    let other_databases = pieces.other_databases().to_vec();
+    for library in &libraries.sources {
+        encode::command(destination, &[b"FUNCTION", b"LOAD", b"REPLACE", library])?;
+    }
 
     let mut decoder = Decoder::default();
     let mut translator = Translator::new(destination);
@@ -118,16 +97,13 @@ fn write_commands(
     }
 
     let keys = decoder.finish().map_err(unreadable)?;
-    if keys == 0 && !prefix.is_empty() && arguments.file().is_none() {
-        return Err(empty_export(&prefix, arguments));
+    if keys == 0 && libraries.is_empty() {
+        allow_empty(&prefix, arguments)?;
     }
 
     let content_types = translator.content_types();
     translator.finish()?;
-
-    let database = connection.selected_database().unwrap_or_default().number();
-    let libraries_warning = if prefix.is_empty() { libraries::export_warning(client) } else { None };
-    Ok(Summary { prefix, revision, keys, content_types, database, other_databases, libraries_warning })
+    Ok(Summary { revision, keys, content_types })
 }
 
 /// Returns the commands that replace a key with these records, in the Redis protocol.

@@ -171,7 +171,7 @@ impl Shell<'_> {
 
     /// Returns the connection for a command, with the command's own `--tx`, `--db` and `--read` applied.
     fn connection(&self, global: &Global) -> Result<Connection, Failure> {
-        if global.url.is_some() || global.profile.is_some() {
+        if global.url.is_some() || global.profile.is_some() || global.cacert.is_some() {
             return Err(server_is_fixed());
         }
 
