@@ -5,6 +5,8 @@
 //!  begin --{"kvd_export":1}--> items --{"end":true,"items":N}--> ended (the trailer is required, and nothing may follow it)
 //! ```
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kvd_types::{Command, Condition, Database, Key, Kind, OnFailure, Set, Ttl};
 use memchr::memchr;
 
@@ -12,7 +14,7 @@ use super::body::{
     Format, Record, decode_begin_record, decode_record, encode_set, item_end, items_of_end, pack_change,
 };
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
-use super::collections::{Line, Member};
+use super::collections::{Line, Member, ValueType};
 use super::functions::Libraries;
 use super::headers::Headers;
 pub use super::member_writes::restore::collection_bytes;
@@ -148,8 +150,21 @@ struct OpenKey {
 pub struct ImportPart {
     pub command: Command<'static>,
     pub key: Key<'static>,
+    pub value_type: ValueType,
+    /// The number of members in this line.
+    pub members: u64,
     pub is_first: bool,
     pub is_last: bool,
+}
+
+impl ImportPart {
+    /// Returns the request for a page of the stored key, which has the key's type and length.
+    pub fn page_request(&self) -> http::Request<()> {
+        http::Request::get(format!("/v1/members64/?limit=1&db={}", self.key.database()))
+            .header("kvd-key", URL_SAFE_NO_PAD.encode(self.key.as_bytes()))
+            .body(())
+            .expect("a number and base64url are valid in a request")
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -369,7 +384,14 @@ impl ImportReader {
         if is_first && is_last && line.kind != Kind::Stream {
             chunk.commands.push(line.command());
         } else {
-            chunk.part = Some(ImportPart { key: line.key.clone(), command: line.command(), is_first, is_last });
+            chunk.part = Some(ImportPart {
+                key: line.key.clone(),
+                value_type: ValueType::of(line.kind),
+                members: line.members.len() as u64,
+                command: line.command(),
+                is_first,
+                is_last,
+            });
         }
         Ok(())
     }

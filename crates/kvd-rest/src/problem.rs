@@ -270,6 +270,15 @@ impl Problem {
         Problem::never_fits(detail)
     }
 
+    /// Returns the 422 error for an existing collection that `mode=insert` would skip, although it appears to be truncated.
+    pub fn truncated_collection(name: &str, length: u64) -> Problem {
+        let detail = format!(
+            "the existing key `{name}` has only {length} members, exactly as an interrupted import of this file would leave \
+             it. Delete the key to import it whole, or skip one more item to keep it"
+        );
+        Problem::new(INVALID_ITEM, detail)
+    }
+
     /// Returns the 503 error for a server that is still starting. `progress` describes the progress of the startup.
     pub fn loading(progress: impl Into<Cow<'static, str>>) -> Problem {
         Problem::new(LOADING, progress)

@@ -235,7 +235,7 @@ async fn answer(
         RequestKind::Import(file, database) => {
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
-            let worker = (&*service.worker, &**connection.timer);
+            let worker = (&*service.worker, connection);
             let sender = (&*principal, request.writer);
             Box::pin(import::import(worker, store, sender, reader, &request.response_builder, incoming)).await
         }

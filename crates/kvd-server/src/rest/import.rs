@@ -1,10 +1,14 @@
 //! Streams an import into the store as it is uploaded, in batches. This module bounds memory use and tracks progress, and
 //! `kvd-rest` parses the records.
 
-use kvd_rest::body::ImportAnswer;
+use bytes::Bytes;
+use http::StatusCode;
+use kvd_rest::body::{Format, ImportAnswer, Message as _};
+use kvd_rest::collections::MemberPage;
 use kvd_rest::functions::Libraries;
 use kvd_rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
 use kvd_rest::problem::Problem;
+use kvd_rest::request::{self, RequestHead};
 use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{Charge, CommandRef, Context, Importing, LibraryOrigin, Principal, Store, StoreRevision, blocking};
 use kvd_types::{Command, Delete, KEY_BYTES_CEILING, Key};
@@ -12,7 +16,7 @@ use kvd_types::{Command, Delete, KEY_BYTES_CEILING, Key};
 use super::body::RequestBody;
 use super::body::next_data;
 use super::functions;
-use crate::net::timeouts::ConnectionTimer;
+use super::keys::{self, Connection, Origin};
 use crate::state::WorkerState;
 
 /// The number of bytes buffered before parsing. A longer item is buffered until it is complete.
@@ -29,7 +33,7 @@ const NAME_BYTES_MAX: usize = 200;
 
 struct Importer<'a> {
     worker: &'a WorkerState,
-    timer: &'a ConnectionTimer,
+    connection: Connection<'a>,
     store: &'a Store,
     principal: &'a Principal,
     writer: Option<&'a str>,
@@ -37,11 +41,13 @@ struct Importer<'a> {
     progress: Importing,
     /// The collection whose first line was stored and whose last line was not.
     incomplete: Option<Key<'static>>,
+    /// While `mode=insert` skips a collection, the length of the existing key and the number of members skipped so far.
+    skipping: Option<(u64, u64)>,
 }
 
 /// Imports the file in `body`. After a failure, the error says how many items were imported.
 pub(super) async fn import(
-    (worker, timer): (&WorkerState, &ConnectionTimer),
+    (worker, connection): (&WorkerState, Connection<'_>),
     store: &Store,
     (principal, writer): (&Principal, Option<&str>),
     reader: ImportReader,
@@ -49,7 +55,8 @@ pub(super) async fn import(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let progress = store.begin_import(principal, reader.target())?;
-    let mut importer = Importer { worker, timer, store, principal, writer, reader, progress, incomplete: None };
+    let mut importer =
+        Importer { worker, connection, store, principal, writer, reader, progress, incomplete: None, skipping: None };
 
     let mut result = importer.read_all(body).await;
     if let Some(key) = importer.incomplete.take()
@@ -74,6 +81,11 @@ pub(super) async fn import(
         (Err(problem), _) if importer.reader.can_resume() => Err(problem.after_items(answer.items)),
         (Err(problem), _) => Err(problem),
     }
+}
+
+/// Returns the start of a key, for an error.
+fn name_of(key: &Key<'_>) -> String {
+    key.as_bytes()[..key.len().min(NAME_BYTES_MAX)].escape_ascii().to_string()
 }
 
 /// Uploaded bytes that have not been imported yet.
@@ -105,14 +117,14 @@ impl Importer<'_> {
     /// Imports the body until it ends or an error occurs.
     async fn read_all(&mut self, body: &mut RequestBody) -> Result<(), Problem> {
         let server = &self.worker.server;
-        let account = &self.timer.account;
+        let account = &self.connection.timer.account;
         let mut read = Pending { bytes: Vec::new(), charge: account.charge(), parsed: account.charge_for_data() };
 
         // Base64 makes a value one third larger in the file than in memory.
         let item_bytes_max = (server.request_bytes_max() / 3).saturating_mul(4).saturating_add(ITEM_OVERHEAD_BYTES_MAX);
         let mut enough = PIECE_BYTES;
         loop {
-            let Some(data) = next_data(body, &server.config.limits, self.timer).await? else {
+            let Some(data) = next_data(body, &server.config.limits, self.connection.timer).await? else {
                 return self.consume(&mut read, true).await;
             };
 
@@ -208,21 +220,61 @@ impl Importer<'_> {
     /// Stores a line of a large collection, unless its first line was skipped.
     async fn store_part(&mut self, part: ImportPart, request_bytes: usize) -> Result<(), Problem> {
         if !part.is_first && self.incomplete.is_none() {
-            return Ok(());
+            return self.skip_part(&part);
         }
 
+        let page_request = part.page_request();
         let stored = |progress: &Importing| progress.counts.created + progress.counts.replaced;
         let before = stored(&self.progress);
         self.store(vec![part.command], request_bytes).await?;
         let is_started = !part.is_first || stored(&self.progress) > before;
         self.incomplete = (is_started && !part.is_last).then_some(part.key);
+
+        self.skipping = None;
+        if !is_started && !part.is_last && self.reader.mode() == ImportMode::Insert {
+            let page = self.read_page(&page_request).await?.filter(|page| page.value_type == part.value_type);
+            self.skipping = page.map(|page| (page.length, part.members));
+        }
         Ok(())
+    }
+
+    /// Fails if the existing key ends exactly where this line begins. A server that stops during an import leaves such a key.
+    /// A client can also have trimmed the key, so only the user can decide whether to replace it.
+    fn skip_part(&mut self, part: &ImportPart) -> Result<(), Problem> {
+        let Some((length, skipped)) = &mut self.skipping else { return Ok(()) };
+        if length == skipped && part.members > 0 {
+            return Err(Problem::truncated_collection(&name_of(&part.key), *length));
+        }
+
+        *skipped += part.members;
+        Ok(())
+    }
+
+    /// Serves `page_request` as a client's request, which also reaches a collection in another node's partition. Returns `None`
+    /// if the key is not a collection, or is too long for a request.
+    async fn read_page(&self, page_request: &http::Request<()>) -> Result<Option<MemberPage>, Problem> {
+        let head = RequestHead::of_request(page_request);
+        let origin = Origin { worker: self.worker, head: &head, connection: Some(self.connection) };
+        let serving = async {
+            let request = request::parse_for(&head, &self.worker.server.config.limits, false)?;
+            keys::serve(origin, self.store, self.principal, request, Bytes::new()).await
+        };
+        let answer = Box::pin(serving).await;
+
+        // Another partition's error arrives as a response.
+        let status = answer.as_ref().map_or_else(Problem::status, |response| response.status);
+        if matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE) {
+            return Ok(None);
+        }
+
+        let unreadable = |_| Problem::internal().with_detail(format!("reading the existing key failed with {status}"));
+        MemberPage::decode(Format::Json, &answer?.body).map(Some).map_err(unreadable)
     }
 
     /// Handles a collection that a failed import has stored only in part, and describes the outcome. With `mode=insert`, the
     /// collection is deleted, because resuming the import would skip it.
     async fn abandon(&mut self, key: Key<'static>) -> String {
-        let name = key.as_bytes()[..key.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
+        let name = name_of(&key);
         if self.reader.mode() != ImportMode::Insert {
             return format!("the collection `{name}` is incomplete until the import is resumed");
         }

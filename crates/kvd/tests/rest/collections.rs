@@ -327,7 +327,16 @@ fn import_modes_apply_to_whole_keys(server: &Server) {
         client.import(Import { mode, skip, format: Format::Json }, Cursor::new(file.to_owned()))
     };
 
-    assert_eq!((import(ImportMode::Insert, 0, &file).unwrap().skipped, lengths()), (1, [1_000, 2_500]));
+    // `a` ends with a line of the file, as it does if the server has stopped during an import.
+    let refusal = import(ImportMode::Insert, 0, &file).unwrap_err();
+    assert!(refusal.to_string().contains("`a` has only 1000 members"), "{refusal}");
+    assert_eq!((refusal.problem().unwrap().items_done(), lengths()), (Some(0), [1_000, 0]));
+    assert_eq!((import(ImportMode::Insert, 1, &file).unwrap().skipped, lengths()), (1, [1_000, 2_500]));
+
+    client.add_members("a", ValueType::List, &values(1), &always).unwrap();
+    let repeated = client.import(Import { mode: ImportMode::Insert, ..Import::default() }, Cursor::new(file.clone()));
+    assert_eq!((repeated.unwrap().skipped, lengths()), (2, [1_001, 2_500]));
+
     assert_eq!((import(ImportMode::Replace, 0, &file).unwrap().skipped, lengths()), (1, [2_500, 0]));
     assert_eq!((import(ImportMode::Upsert, 1, &file).unwrap().skipped, lengths()), (1, [1_000, 2_500]));
 
@@ -337,7 +346,7 @@ fn import_modes_apply_to_whole_keys(server: &Server) {
     for (mode, outcome, expected) in
         [(ImportMode::Upsert, "`b` is incomplete", [2_500, 1_000]), (ImportMode::Insert, "`b` was deleted", [1_000, 0])]
     {
-        let error = import(mode, 0, &damaged).unwrap_err();
+        let error = import(mode, u64::from(mode == ImportMode::Insert), &damaged).unwrap_err();
         let problem = error.problem().unwrap();
         assert!(problem.detail().contains(outcome), "{problem:?}");
         assert_eq!((problem.items_done(), lengths()), (Some(1), expected));
