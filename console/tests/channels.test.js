@@ -77,6 +77,19 @@ test("a pattern's messages are shown as text, within bounds, until the user leav
   });
 });
 
+test("a subscription receives what the CLI view publishes", async (t) => {
+  const server = await startServer(t, "--in-memory");
+  await inTab(server, { hash: "#live?channel=news" }, async (page) => {
+    await sees(page, "Following");
+    await page.getByRole("link", { name: "CLI", exact: true }).click();
+    await page.getByRole("combobox", { name: "Command" }).fill("PUBLISH news hello");
+    await page.keyboard.press("Enter");
+    await sees(page, "(integer) 1");
+    await page.getByRole("link", { name: "Live" }).click();
+    await shows(page, [["news", "hello", "5 B"]]);
+  });
+});
+
 test("channels with unusual names are followed exactly", async (t) => {
   const server = await startServer(t, "--in-memory");
   const cases = [

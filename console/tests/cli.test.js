@@ -76,9 +76,14 @@ test("commands are quoted and their replies shown as in redis-cli", async (t) =>
     await enter(page, "flushdb");
     await button(page, "Cancel").click();
     assert.equal(await run(page, "dbsize"), "(integer) 1");
-    await enter(page, "flushdb");
-    await button(page, "Run").click();
-    await page.getByRole("dialog").waitFor({ state: "detached" });
+    for (const start of [() => page.keyboard.press("Enter"), () => button(page, "Run").click()]) {
+      await prompt(page).fill("flushdb ");
+      await start();
+      await page.getByRole("dialog").getByRole("button", { name: "Run" }).click();
+      await page.getByRole("dialog").waitFor({ state: "detached" });
+      await page.keyboard.type("ping");
+      assert.equal(await prompt(page).inputValue(), "ping");
+    }
     assert.equal(await run(page, "dbsize"), "(integer) 0");
     assert.equal(String(await server.get("many/7")), "7");
   });

@@ -81,6 +81,30 @@ test("connections are listed, searched and closed", async (t) => {
   });
 });
 
+test("the focus and Close stay with their client, also if another client gets its row or its ID", async (t) => {
+  const server = new Server(t, ["--in-memory"]);
+  const path = join(server.dir, "resp.sock");
+  server.args.push("--resp", `unix:${path}`);
+  await server.start();
+  const earlier = await openConnection(t, { path }, "CLIENT SETNAME earlier\r\n");
+  await openConnection(t, { path }, "CLIENT SETNAME chosen\r\n");
+
+  await inTab(server, { hash: "#clients", failures: /net::ERR_|503/ }, async (page) => {
+    await row(page, "chosen").getByRole("button").focus();
+    earlier.destroy();
+    await row(page, "earlier").waitFor({ state: "detached" });
+    await page.keyboard.press("Enter");
+    await sees(page.getByRole("dialog"), "chosen");
+
+    await server.kill();
+    await server.start();
+    for (const name of ["first", "second"]) await openConnection(t, { path }, `CLIENT SETNAME ${name}\r\n`);
+    await button(page, "Close connection").click();
+    await sees(page, "This connection is already closed.");
+    assert.match(JSON.stringify(await server.json("clients")), /"second"/);
+  });
+});
+
 test("only an admin has the view", async (t) => {
   const server = await startWithTokens(t);
   await inTab(server, { token: server.token, hash: "#clients" }, (page) => sees(region(page, "Connections"), /^ops$/));

@@ -4,8 +4,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, chooseFile, editor, go, keyHash, region, sees } from "./support/browser.js";
+import { clickInRow, field, open, send, submit } from "./support/members.js";
 import { eventually, startServer } from "./support/server.js";
-import { inTab } from "./support/suite.js";
+import { editorTest, inTab } from "./support/suite.js";
 
 /**
  * @param {import("playwright-core").Page} page
@@ -16,8 +17,7 @@ async function save(page, text) {
   await button(page, "Save").click();
 }
 
-test("two tabs that change one key both see the other's change", async (t) => {
-  const server = await startServer(t);
+editorTest("two tabs that change one key both see the other's change", async (server) => {
   await server.set("shared", "same\noriginal");
   const options = { hash: keyHash("shared"), failures: /412/ };
   await inTab(server, options, (first) =>
@@ -45,8 +45,7 @@ test("two tabs that change one key both see the other's change", async (t) => {
   );
 });
 
-test("a conflict can be merged in the editor, and invalid JSON is saved with a warning", async (t) => {
-  const server = await startServer(t);
+editorTest("a conflict can be merged in the editor, and invalid JSON is saved with a warning", async (server) => {
   const json = { "Content-Type": "application/json" };
   await server.set("key", "[]", json);
   await inTab(server, { hash: keyHash("key"), failures: /412/ }, async (page) => {
@@ -64,56 +63,123 @@ test("a conflict can be merged in the editor, and invalid JSON is saved with a w
   });
 });
 
-test("delete, expiry, replace, restore and create do not override an unseen change", async (t) => {
-  const server = await startServer(t, "--history", "5");
+editorTest("delete, expiry, replace, restore and create do not override an unseen change", async (server) => {
   await server.set("key", "old");
   await server.set("key", "seen");
   await inTab(server, { hash: keyHash("key"), failures: /412/ }, async (page) => {
-    await page.getByRole("link", { name: "Compare revision 1" }).waitFor();
+    await page.getByRole("link", { name: "Compare revision" }).last().waitFor();
     await server.set("key", "unseen");
-    for (const [open, submit] of [
+    for (const [opener, confirmation] of [
       ["Delete", "Delete"],
       ["Expiry", "Set expiry"],
       ["Replace", "Replace"],
       ["New key", "Create"],
     ]) {
-      await button(page, open).click();
-      if (open === "Replace") await chooseFile(page, "file");
-      if (open === "New key") await page.getByRole("textbox", { name: "Key", exact: true }).fill("key");
-      await button(page, submit).click();
+      await button(page, opener).click();
+      if (opener === "Replace") await chooseFile(page, "file");
+      if (opener === "New key") await page.getByRole("textbox", { name: "Key", exact: true }).fill("key");
+      await button(page, confirmation).click();
       await sees(page.getByRole("dialog"), /Someone else has changed|already exists/);
       await button(page, "Cancel").click();
     }
-    await page.getByRole("link", { name: "Compare revision 1" }).click();
-    await button(page, "Restore revision 1").click();
+    await page.getByRole("link", { name: "Compare revision" }).last().click();
+    await page.getByRole("button", { name: "Restore revision" }).click();
     await sees(page, "Someone else has changed");
     assert.equal((await server.json("history/key")).items.length, 3);
   });
 });
 
-test("a draft survives navigation, and is still checked against the version that it started from", async (t) => {
-  const server = await startServer(t);
+editorTest("a draft survives navigation, and never hides the key's state or a conflict", async (server) => {
   await server.set("key", "original");
   await inTab(server, { hash: keyHash("key"), failures: /412|404/ }, async (page) => {
+    /** @param {() => unknown} meanwhile */
+    async function leaveAndReturn(meanwhile = () => {}) {
+      await go(page, "#server");
+      await region(page, "Limits").waitFor();
+      await meanwhile();
+      await page.goBack();
+    }
+
     await editor(page).fill("draft");
-    await go(page, "#server");
-    await sees(page, "standalone");
-    await server.kvcli("delete", "key");
-    await page.goBack();
-    assert.equal(await editor(page).inputValue(), "draft");
-    await button(page, "Save").click();
-    await sees(page, "deleted or has expired");
+    await leaveAndReturn(() => server.kvcli("delete", "key"));
     await button(page, "Discard my changes").waitFor();
     await button(page, "Back to the editor").click();
+    await sees(page, "deleted or has expired");
     await button(page, "Save").click();
-    await button(page, "Overwrite with mine").click();
+    await sees(region(page, "Their version"), "does not exist");
+
+    await leaveAndReturn(() => server.set("key", "created again"));
+    await sees(region(page, "Their version"), "created again");
+    await button(page, "Back to the editor").click();
+    await leaveAndReturn();
+    await sees(page, "Saving replaces their version");
+    await button(page, "Save").click();
     await sees(page, "Saved.");
     assert.equal(String(await server.get("key")), "draft");
   });
 });
 
-test("a deleted key and an old version can be restored", async (t) => {
-  const server = await startServer(t, "--history", "5");
+editorTest("a second press never resolves a conflict, and a discarded draft can be restored", async (server) => {
+  await server.set("key", "original");
+  await send(server, "HSET", "hash", "name", "original");
+  await inTab(server, { hash: keyHash("key"), failures: /412/ }, async (page) => {
+    await editor(page).waitFor();
+    await server.set("key", "theirs");
+    await save(page, "mine");
+    for (const name of ["Use their version", "Overwrite with mine"]) {
+      await button(page, name).hover();
+      await page.mouse.down({ clickCount: 2 });
+      await page.mouse.up({ clickCount: 2 });
+    }
+    await button(page, "Use their version").click();
+    await button(page, "Restore my draft").click();
+    await sees(region(page, "Your version"), "mine");
+    assert.equal(String(await server.get("key")), "theirs");
+
+    await open(page, "hash");
+    await clickInRow(page, "name", "Edit");
+    await send(server, "HSET", "hash", "name", "theirs");
+    await field(page, "Value").fill("mine");
+    await field(page, "Field").press("Enter");
+    await sees(region(page, "Their value"), "theirs");
+    await page.keyboard.press("Enter");
+    await submit(page, "Cancel");
+
+    await button(page, "Delete").press("Enter");
+    await page.getByRole("dialog").waitFor();
+    await page.keyboard.press("Enter");
+    await page.getByRole("dialog").waitFor({ state: "detached" });
+    assert.equal(await send(server, "HGET", "hash", "name"), "theirs");
+  });
+});
+
+editorTest("a key that another client has deleted is found by its name, and Reload finds its newest version", async (server) => {
+  await server.set("key", "first");
+  await server.kvcli("delete", "key");
+  await inTab(server, { failures: /404/ }, async (page) => {
+    await page.getByLabel("Key prefix").fill("key");
+    await page.getByRole("link", { name: "Versions of key" }).click();
+    await button(page, "Restore").waitFor();
+
+    await server.set("key", "newest");
+    await server.kvcli("delete", "key");
+    await button(page, "Reload").click();
+    await region(page, "Versions").getByText("Deleted").nth(1).waitFor();
+    await button(page, "Restore").click();
+    assert.equal(await editor(page).inputValue(), "newest");
+  });
+});
+
+editorTest("a comparison marks a field that differs beyond the part that is shown", async (server) => {
+  for (const end of "ab") await send(server, "HSET", "hash", "same", "1", "long", "x".repeat(1000) + end);
+  await inTab(server, { hash: keyHash("hash") }, async (page) => {
+    await page.getByRole("link", { name: "Compare revision" }).click();
+    await region(page, "Current").waitFor();
+    assert.match((await page.locator("del, ins").allTextContents()).join(), /^long\tx+…\t,long\tx+…\t$/);
+  });
+});
+
+editorTest("a deleted key and an old version can be restored", async (server) => {
   await server.set("key", "a\nold\nb\nc");
   await server.set("key", "a\nb\nc\nnew");
   await inTab(server, { hash: keyHash("key") }, async (page) => {
@@ -124,9 +190,9 @@ test("a deleted key and an old version can be restored", async (t) => {
     await button(page, "Restore").click();
     assert.equal(await editor(page).inputValue(), "a\nb\nc\nnew");
 
-    await page.getByRole("link", { name: "Compare revision 1" }).click();
+    await page.getByRole("link", { name: "Compare revision" }).last().click();
     await eventually(async () => assert.deepEqual(await page.locator("del, ins").allTextContents(), ["old", "new"]));
-    await button(page, "Restore revision 1").click();
+    await page.getByRole("button", { name: "Restore revision" }).click();
     assert.equal(await editor(page).inputValue(), "a\nold\nb\nc");
     assert.equal(String(await server.get("key")), "a\nold\nb\nc");
   });

@@ -8,8 +8,8 @@ import { applyEdits } from "../web/keys/json.js";
 import { matchItems } from "../web/lib/diff.js";
 import { button, editor, go, keyHash, region, sees } from "./support/browser.js";
 import { review } from "./support/review.js";
-import { eventually, startServer } from "./support/server.js";
-import { inTab } from "./support/suite.js";
+import { eventually } from "./support/server.js";
+import { editorTest, inTab } from "./support/suite.js";
 
 test("edits of the indented text keep the stored layout", () => {
   const long = Array.from({ length: 20_000 }, (_, index) => index).join(" ,");
@@ -48,8 +48,7 @@ test("the comparison finds a longest common subsequence of all short sequences",
   }
 });
 
-test("JSON is highlighted as text, and edited in its indented form", async (t) => {
-  const server = await startServer(t);
+editorTest("JSON is highlighted as text, and edited in its indented form", async (server) => {
   const stored = `\ufeff{"id":12345678901234567890, "html":"<img src=x>","note":"${"a long line ".repeat(30)}","on":true}\r\n`;
   await server.set("json", stored, { "Content-Type": "application/json" });
   await inTab(server, { hash: keyHash("json") }, async (page) => {
@@ -86,8 +85,7 @@ test("JSON is highlighted as text, and edited in its indented form", async (t) =
   });
 });
 
-test("JSON on one line is compared by its fields", async (t) => {
-  const server = await startServer(t, "--history", "5");
+editorTest("JSON on one line is compared by its fields", async (server) => {
   /** @type {[string, string, string[], string[]][]} */
   const cases = [
     ['{"a":1}', '{"a": 1}', ['{"a":1}'], ['{"a": 1}']],
@@ -103,9 +101,9 @@ test("JSON on one line is compared by its fields", async (t) => {
   ];
   await inTab(server, {}, async (page) => {
     for (const [index, [before, after, removed, added]] of cases.entries()) {
-      await server.set(`json${index}`, before);
+      const { headers } = await server.set(`json${index}`, before);
       await server.set(`json${index}`, after);
-      const revision = 2 * index + 1;
+      const revision = headers.get("Kvd-Revision");
       await go(page, `${keyHash(`json${index}`)}?compare=${revision}`);
       await region(page, `Revision ${revision}`).waitFor();
 

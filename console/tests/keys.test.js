@@ -106,6 +106,7 @@ test("deleting a folder shows the number of its keys, and requires its name", as
     await lists(page, ["logs2"]);
     await sees(page, "Deleted 2 keys from logs/");
     assert.deepEqual(await server.keys(), ["logs2"]);
+    assert.equal(await button(page, "Delete folder").count(), 0, "an empty prefix must not select every key");
   });
 });
 

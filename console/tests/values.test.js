@@ -2,11 +2,10 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { test } from "node:test";
 
 import { button, chooseFile, download, editor, go, keyHash, region, sees } from "./support/browser.js";
-import { eventually, startServer } from "./support/server.js";
-import { inTab } from "./support/suite.js";
+import { eventually } from "./support/server.js";
+import { editorTest, inTab } from "./support/suite.js";
 
 /**
  * Types at the end of the open value, and saves it.
@@ -20,8 +19,7 @@ async function append(page, text) {
   await sees(page, "Saved.");
 }
 
-test("saving text changes only what was typed", async (t) => {
-  const server = await startServer(t);
+editorTest("saving text changes only what was typed", async (server) => {
   const cases = [
     ["lf", "a\nb\n", "\n"],
     ["crlf", "a\r\nb\r\n", "\r\n"],
@@ -44,8 +42,7 @@ test("saving text changes only what was typed", async (t) => {
   });
 });
 
-test("values that a textarea would change are shown as hex, and can only be replaced", async (t) => {
-  const server = await startServer(t);
+editorTest("values that a textarea would change are shown as hex, and can only be replaced", async (server) => {
   const allBytes = Buffer.from([...Array(256).keys()]);
   const cases = {
     all: allBytes,
@@ -78,8 +75,7 @@ test("values that a textarea would change are shown as hex, and can only be repl
   });
 });
 
-test("a large value is read in parts, and downloaded and replaced whole", async (t) => {
-  const server = await startServer(t);
+editorTest("a large value is read in parts, and downloaded and replaced whole", async (server) => {
   const [large, replacement] = [randomBytes(10_000_000), randomBytes(10_000_001)];
   await server.set("large", large);
   await server.set("medium", "€".repeat(40_000));
@@ -108,8 +104,7 @@ test("a large value is read in parts, and downloaded and replaced whole", async 
   });
 });
 
-test("the JSON view changes only white space", async (t) => {
-  const server = await startServer(t);
+editorTest("the JSON view changes only white space", async (server) => {
   await server.set(
     "json",
     '{"n":123456789012345678901234567890,"s":"a, \\"b\\": {\\u00e9} \\\\","e":[ ],"l":[1.0,1E3],"n":null}',
@@ -130,8 +125,7 @@ test("the JSON view changes only white space", async (t) => {
   });
 });
 
-test("raster images are displayed, but SVG is text", async (t) => {
-  const server = await startServer(t);
+editorTest("raster images are displayed, but SVG is text", async (server) => {
   await server.set("svg", '<svg xmlns="http://www.w3.org/2000/svg" onload="console.log(1)"/>', {
     "Content-Type": "image/svg+xml",
   });
@@ -153,8 +147,7 @@ test("raster images are displayed, but SVG is text", async (t) => {
   });
 });
 
-test("a save keeps the expiry, and the expiry can be changed while editing", async (t) => {
-  const server = await startServer(t);
+editorTest("a save keeps the expiry, and the expiry can be changed while editing", async (server) => {
   await server.set("session", "a", { "Kvd-TTL": "5h" });
   const expiry = async () => (await server.json("ttl/session")).ttl_ms;
   await inTab(server, { hash: keyHash("session") }, async (page) => {
@@ -170,6 +163,11 @@ test("a save keeps the expiry, and the expiry can be changed while editing", asy
     assert.equal(Math.round((await expiry()) / 86_400_000), 7);
     await page.getByText("Not saved").waitFor({ state: "detached" });
     await button(page, "Expiry").click();
+    await page.keyboard.press("Enter");
+    await page.getByRole("dialog").waitFor({ state: "detached" });
+    assert.equal(Math.round((await expiry()) / 86_400_000), 7);
+    await button(page, "Expiry").click();
+    await page.getByRole("textbox", { name: "Expires in" }).clear();
     await button(page, "Set expiry").click();
     await page.getByText("Expires in").first().waitFor({ state: "detached" });
     assert.equal(await expiry(), null);

@@ -4,9 +4,9 @@ import { KeysView } from "./keys/view.js";
 import { getToken } from "./lib/api.js";
 import { clock } from "./lib/format.js";
 import { describeHealth, describeWarnings } from "./lib/health.js";
-import { useListener, useShortcuts } from "./lib/hooks.js";
+import { actionEvents, ignoreRepeatedPresses, useListener, useShortcuts } from "./lib/hooks.js";
 import { lazy } from "./lib/lazy.js";
-import { html, render, useEffect, useState } from "./lib/preact.js";
+import { html, render, useEffect, useRef, useState } from "./lib/preact.js";
 import { href, navigate, useRoute } from "./lib/route.js";
 import { Dialog, Facts } from "./lib/widgets.js";
 import { SignIn, signOut, useSession } from "./session.js";
@@ -57,20 +57,42 @@ const SHORTCUTS = {
   "Show the shortcuts": "?",
 };
 
+const LATE_RESULTS_MAX = 5;
+
+/** Shows the results of the actions that the user has left before they ended. */
+function LateResults() {
+  const [results, setResults] = useState(/** @type {import("./lib/hooks.js").LateResult[]} */ ([]));
+  useListener(actionEvents, "result", (/** @type {CustomEvent} */ { detail }) =>
+    setResults((earlier) => [...earlier, detail].slice(-LATE_RESULTS_MAX)),
+  );
+
+  return results.map(
+    (result) => html`
+      <p class="banner" role="alert">
+        <a href=${result.hash || "#"}>An earlier action</a> ${result.isError ? "failed" : "ended"}: ${result.text}${" "}
+        <button class="small" onClick=${() => setResults(results.filter((other) => other !== result))}>Dismiss</button>
+      </p>`,
+  );
+}
+
 function App() {
-  const { needsToken, onSignIn, info, access, health, error, unreachableSince } = useSession();
+  const { needsToken, onSignIn, info, access, health, restarts, error, unreachableSince } = useSession();
   const route = useRoute(access.databases[0]);
   const [showsHelp, setShowsHelp] = useState(false);
   const views = VIEWS.filter(({ isAllowed }) => !isAllowed || !access.whoami || isAllowed(access));
   const current = views.find(({ view }) => view === (route.view || "keys")) ?? views[0];
   const { db } = route;
+  // A subscription continues in other views, so the way back to Live leads to its channel.
+  const channel = useRef(route.channel);
+  if (current.view === "live") channel.current = route.channel;
+  const routeTo = (/** @type {string} */ view) => ({ view, db, channel: view === "live" ? channel.current : undefined });
 
   useEffect(() => {
     document.title = `${needsToken ? "Sign in" : current.title} · kvd ${location.host}`;
   }, [current, needsToken]);
   useShortcuts({
     "?": () => setShowsHelp(true),
-    ...Object.fromEntries(views.map(({ view }, index) => [index + 1, () => navigate({ view, db })])),
+    ...Object.fromEntries(views.map(({ view }, index) => [index + 1, () => navigate(routeTo(view))])),
   });
   useListener(window, "keydown", (/** @type {KeyboardEvent} */ event) => {
     const field = /** @type {HTMLElement} */ (event.target);
@@ -100,7 +122,7 @@ function App() {
         <nav aria-label="Views">
           ${views.map(
             ({ view, title }) =>
-              html`<a href=${href({ view, db })} aria-current=${view === current.view ? "page" : undefined}>${title}</a>`,
+              html`<a href=${href(routeTo(view))} aria-current=${view === current.view ? "page" : undefined}>${title}</a>`,
           )}
         </nav>`
       }
@@ -119,11 +141,13 @@ function App() {
         : !needsToken && problem && html`<p class="banner" role="alert">${problem}. Retrying…</p>`
     }
     ${health && describeWarnings(health).map((warning) => html`<p class="banner" role="alert">${warning}</p>`)}
+    <${LateResults} />
     ${
       needsToken
         ? html`<${SignIn} onSignIn=${onSignIn} />`
         : isReady
-          ? html`<${current.View} route=${{ ...route, view: current.view }} info=${info} access=${access} health=${health} />`
+          ? html`<${current.View} route=${{ ...route, view: current.view }} info=${info} access=${access} health=${health}
+            restarts=${restarts} />`
           : html`<main class="centered quiet">Connecting…</main>`
     }
     ${
@@ -141,5 +165,6 @@ const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><rect 
 const icon = URL.createObjectURL(new Blob([ICON], { type: "image/svg+xml" }));
 document.head.append(Object.assign(document.createElement("link"), { rel: "icon", href: icon }));
 
+ignoreRepeatedPresses();
 document.getElementById("loading")?.remove();
 render(html`<${App} />`, document.body);

@@ -10,16 +10,25 @@ const HEARTBEAT_MS = 3000;
 const HEARTBEAT_TIMEOUT_MS = 10_000;
 const PERMISSIONS_MS = 30_000;
 
+/** The browser's clock can gain this much on the server's between two heartbeats. */
+const DRIFT_MS = 100;
+
 export function useSession() {
   const [needsToken, setNeedsToken] = useState(false);
   useListener(apiEvents, "unauthenticated", () => setNeedsToken(true));
   const lastResponse = useRef(Date.now());
+  const server = useRef({ restarts: 0, uptime: 0, heardAt: Infinity }).current;
 
   /** @type {{ data?: Api.Info, error?: Error }} */
   const info = useRequest(
     async (signal) => {
       if (needsToken) return undefined;
+      const leastUptime = server.uptime + Math.floor((performance.now() - server.heardAt - DRIFT_MS) / 1000);
       const data = await requestJson("info", { signal: AbortSignal.any([signal, AbortSignal.timeout(HEARTBEAT_TIMEOUT_MS)]) });
+
+      if (data.uptime_s < leastUptime) server.restarts++;
+      server.uptime = data.uptime_s;
+      server.heardAt = performance.now();
       lastResponse.current = Date.now();
       return data;
     },
@@ -40,12 +49,14 @@ export function useSession() {
     [needsToken],
     PERMISSIONS_MS,
   );
+  useLayoutEffect(() => void (server.restarts && whoami.reload()), [server.restarts]);
   const access = useMemo(() => new Access(whoami.data), [JSON.stringify(whoami.data)]);
 
   const error = info.error ?? report.error ?? (whoami.data ? undefined : whoami.error);
   const unreachableSince = hasStatus(error, 0) ? lastResponse.current : undefined;
   const health = info.error || report.error ? undefined : report.data;
-  return { needsToken, health, onSignIn: () => setNeedsToken(false), info: info.data, access, error, unreachableSince };
+  const onSignIn = () => setNeedsToken(false);
+  return { needsToken, health, onSignIn, info: info.data, access, restarts: server.restarts, error, unreachableSince };
 }
 
 /** Reloading the page also drops all data that was read with the token. */

@@ -108,6 +108,8 @@ interface Message {
 }
 
 interface ViewProps {
+  /** Counts the server's restarts. Data that is not polled must be loaded again after each one. */
+  restarts: number;
   route: Route;
   info: Api.Info;
   access: import("./lib/access.js").Access;

@@ -57,6 +57,7 @@ export function Prompt({ commands, history, onRun }) {
   /** @param {SubmitEvent} event */
   function onSubmit(event) {
     event.preventDefault();
+    input.current?.focus();
     try {
       onRun(line);
       recall.depth = 0;

@@ -1,8 +1,8 @@
 // Polls the connections of a standalone server, or of every member of a cluster.
 
-import { hasStatus, requestJson } from "../lib/api.js";
+import { hasStatus, nullFor, request, requestJson } from "../lib/api.js";
 import { unreachableMembers } from "../lib/health.js";
-import { usePoll, useRequest } from "../lib/hooks.js";
+import { useRequest } from "../lib/hooks.js";
 import { useRef } from "../lib/preact.js";
 
 const POLL_MS = 3000;
@@ -11,8 +11,11 @@ const POLL_MS = 3000;
 export const LISTED_MAX = 200;
 const SEARCHED_MAX = 10_000;
 
+/** A connection's age is measured in whole seconds, by a clock that can lag. */
+const AGE_ERROR_MS = 2000;
+
 /**
- * @typedef {Api.Client & { member?: number }} Connection Only its own member can close it.
+ * @typedef {Api.Client & { member?: number, listedAt: number }} Connection Only its own member can close it.
  * @typedef {{ total: number, clients: Connection[], problem?: string }} Report
  */
 
@@ -26,7 +29,7 @@ async function loadReport(member, limit, signal) {
   try {
     /** @type {Api.Clients} */
     const { total, clients } = await requestJson("clients", { query: { member, limit }, signal });
-    return { total, clients: clients.map((client) => ({ ...client, member })) };
+    return { total, clients: clients.map((client) => ({ ...client, member, listedAt: performance.now() })) };
   } catch (error) {
     // The status is 400 for a member that has just been removed, and 404 for a member whose version lacks the route.
     if (member === undefined || !hasStatus(error, 400, 404, 503)) throw error;
@@ -46,13 +49,35 @@ const missingReport = (member, reason) => ({
 });
 
 /**
+ * Identifies a connection among those that are open.
+ * @param {Connection} connection
+ */
+export const identityOf = ({ member, id, address, name }) => JSON.stringify([member, id, address, name]);
+
+/**
+ * Closes a connection, and returns whether it was open. After a restart, its ID can belong to another, younger connection.
+ * @param {Connection} connection
+ */
+export async function closeConnection(connection) {
+  const { id, member, age_ms, listedAt } = connection;
+  const leastAgeMs = age_ms + performance.now() - listedAt - AGE_ERROR_MS;
+  /** @type {Api.Clients} */
+  const { clients } = await requestJson("clients", { query: { member, limit: SEARCHED_MAX } });
+  const current = clients.find((client) => client.id === id);
+  if (!current || current.age_ms < leastAgeMs || identityOf({ ...connection, ...current }) !== identityOf(connection))
+    return false;
+
+  return Boolean(await request("clients", { method: "DELETE", query: { id, member } }).catch(nullFor(404)));
+}
+
+/**
  * Returns the connections of all members, with the one that holds the most memory first.
- * @param {Pick<ViewProps, "info" | "health">} server
+ * @param {Pick<ViewProps, "info" | "health" | "restarts">} server
  * @param {boolean} isSearch
  */
-export function useConnections({ info, health }, isSearch) {
+export function useConnections({ info, health, restarts }, isSearch) {
   /** @type {{ data?: Api.Stats, error?: Error }} */
-  const stats = usePoll("stats");
+  const stats = useRequest((signal) => requestJson("stats", { signal }), [restarts]);
   const isCluster = info.features.includes("partitions") || (stats.data && stats.data.durability.policy === "cluster");
 
   // Waiting for a member that is known to be down would delay the connections of the others.

@@ -1,11 +1,10 @@
 // The Clients view: lists the open connections, and closes one.
 
-import { nullFor, request } from "../lib/api.js";
 import { count, milliseconds, plural, size } from "../lib/format.js";
 import { useShortcuts } from "../lib/hooks.js";
 import { html, useRef, useState } from "../lib/preact.js";
 import { Card, Dialog, Facts, Table } from "../lib/widgets.js";
-import { LISTED_MAX, useConnections } from "./connections.js";
+import { LISTED_MAX, closeConnection, identityOf, useConnections } from "./connections.js";
 
 /** @typedef {import("./connections.js").Connection} Connection */
 
@@ -19,9 +18,9 @@ function matches({ name, address, user, protocol, state, command }, search) {
 }
 
 /** @param {ViewProps} props */
-export function ClientsView({ info, health }) {
+export function ClientsView(props) {
   const [search, setSearch] = useState("");
-  const { data, error, isCluster, reload } = useConnections({ info, health }, search !== "");
+  const { data, error, isCluster, reload } = useConnections(props, search !== "");
   const [closing, setClosing] = useState(/** @type {Connection | null} */ (null));
 
   const input = /** @type {Ref<HTMLInputElement>} */ (useRef(null));
@@ -42,7 +41,8 @@ export function ClientsView({ info, health }) {
   const columns = ["Client", "State", "Memory#", "Idle#", "Age#", "User", "Protocol", "ID#", ...(isCluster ? ["Member#"] : [])];
 
   const found = data?.connections.filter((connection) => matches(connection, search)) ?? [];
-  const rows = found.slice(0, LISTED_MAX).map(row);
+  const listed = found.slice(0, LISTED_MAX);
+  const rows = listed.map(row);
   const empty = data ? "No connections match." : "Loading…";
   const summary = data && [
     plural(data.total, "connection"),
@@ -61,7 +61,11 @@ export function ClientsView({ info, health }) {
       </div>
       <${Card} title="Connections" span="full" error=${error}>
         ${data?.problems.map((problem) => html`<p class="notice">${problem}</p>`)}
-        ${!error && html`<${Table} columns=${[...columns, "Action#"]} rows=${rows} empty=${empty} />`}
+        ${
+          !error &&
+          html`<${Table} columns=${[...columns, "Action#"]} rows=${rows}
+          ids=${listed.map(identityOf)} empty=${empty} />`
+        }
       <//>
       ${closing && html`<${CloseDialog} connection=${closing} onChange=${reload} onClose=${() => setClosing(null)} />`}
     </main>`;
@@ -72,9 +76,9 @@ function CloseDialog({ connection, onChange, onClose }) {
   const { id, member, name, address, user, protocol, state } = connection;
 
   async function close() {
-    const response = await request("clients", { method: "DELETE", query: { id, member } }).catch(nullFor(404));
+    const wasOpen = await closeConnection(connection);
     onChange();
-    if (!response) throw new Error("This connection is already closed.");
+    if (!wasOpen) throw new Error("This connection is already closed.");
   }
 
   const facts = { Name: name || undefined, Address: address, User: user, Protocol: protocol.toUpperCase(), State: state };

@@ -48,7 +48,9 @@ export function Comparison({ left, leftTitle, right, rightTitle }) {
   const columns = useMemo(() => {
     // A field has not changed if it only gains or loses the comma after it.
     const compared = isIndented ? lines.map((side) => side.map((line) => line.replace(/,$/, ""))) : lines;
-    return changedLines(compared[0], compared[1]).map((changed, at) => {
+    // A member's line is abbreviated, so the whole members are compared.
+    const members = sides.map((side) => side?.collection?.members.map((member) => JSON.stringify(member)));
+    return changedLines(members[0] ?? compared[0], members[1] ?? compared[1]).map((changed, at) => {
       const Mark = at ? "ins" : "del";
       return lines[at].map((line, index) =>
         changed.has(index) ? html`<${Mark}>${line.replaceAll("\r", "␍")}<//>` : `${line}\n`,

@@ -2,7 +2,7 @@
 
 import { requestJson } from "../lib/api.js";
 import { compare, escapeKey, toBase64Url, unescapeKey } from "../lib/bytes.js";
-import { html } from "../lib/preact.js";
+import { html, useMemo } from "../lib/preact.js";
 import { folderOf, navigate } from "../lib/route.js";
 import { Dialog, KeyName } from "../lib/widgets.js";
 import { explainConflict } from "./editor.js";
@@ -21,10 +21,11 @@ const TTL_HINT = "Enter a whole number with one of the units ms, s, m, h or d, s
 const explainTtl = (/** @type {FieldEvent} */ { currentTarget: field }) =>
   field.setCustomValidity(field.validity.patternMismatch ? TTL_HINT : "");
 
-/** @param {{ placeholder: string, label?: string, name?: string }} props */
-export const TtlField = ({ placeholder, label = "Expires in", name = "ttl" }) => html`
+/** @param {{ placeholder: string, label?: string, name?: string, value?: string }} props */
+export const TtlField = ({ placeholder, label = "Expires in", name = "ttl", value }) => html`
   <label>${label}
-    <input name=${name} placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none" onInput=${explainTtl} />
+    <input name=${name} defaultValue=${value} placeholder=${placeholder}
+      pattern="[0-9]+(ms|s|m|h|d)|none" onInput=${explainTtl} />
   </label>`;
 
 /** @param {{ value?: string, placeholder?: string }} props */
@@ -51,7 +52,7 @@ export function DeleteFolderDialog({ route: { db, prefix, delimiter }, onWrite, 
       <${KeyCount} db=${db} prefix=${prefix} />
       <label>
         <span>Type <strong><${KeyName} bytes=${prefix} /></strong> to confirm</span>
-        <input name="name" required spellcheck=${false} autocapitalize="off" />
+        <input name="name" required autofocus spellcheck=${false} autocapitalize="off" />
       </label>
     <//>`;
 }
@@ -87,13 +88,17 @@ const requiredVersion = (value, { anyVersion }) => (anyVersion ? { ...value, eta
 
 /** @param {ValueProps} props */
 export function ExpiryDialog({ place, value, editor, onWrite, onClose }) {
+  const current = useMemo(() => value.expiresAt && `${Math.max(1, Math.ceil((value.expiresAt - Date.now()) / 1000))}s`, []);
+
   async function change(/** @type {Fields} */ fields) {
+    // Writing the same duration would postpone the expiry by the time for which the dialog was open.
+    if (fields.ttl === current) return;
     editor.show(await explainConflict(writeExpiry(place, requiredVersion(value, fields), fields.ttl || "none")));
     onWrite();
   }
   return html`
     <${Dialog} title="Change the expiry" submit="Set expiry" onSubmit=${change} onClose=${onClose}>
-      <${TtlField} placeholder="Never" />
+      <${TtlField} value=${current} placeholder="Never" />
       <p class="quiet">${TTL_HINT} Leave the field empty to remove the expiry.</p>
       <${AnyVersionField} value=${value} />
     <//>`;

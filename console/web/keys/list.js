@@ -1,7 +1,7 @@
 // The left side of the Keys view: search, the current path, its entries and the actions on the folder.
 
 import { requestJson } from "../lib/api.js";
-import { EMPTY, escapeKey, startsWith, toBase64Url, utf8 } from "../lib/bytes.js";
+import { EMPTY, compare, escapeKey, startsWith, toBase64Url, utf8 } from "../lib/bytes.js";
 import { setChosenDelimiter } from "../lib/delimiter.js";
 import { compact, count, plural } from "../lib/format.js";
 import { useRequest, useShortcuts } from "../lib/hooks.js";
@@ -19,10 +19,10 @@ const NewKeyDialog = lazy(async () => (await import("./new-key.js")).NewKeyDialo
 const DeleteFolderDialog = lazy(async () => (await import("./dialogs.js")).DeleteFolderDialog);
 
 /**
- * @param {{ route: Route, access: ViewProps["access"], writes: number, onWrite: () => void, onCreate: (key: Bytes) => void }}
- *   props
+ * @param {{ route: Route, access: ViewProps["access"], writes: number, hasHistory: boolean, onWrite: () => void,
+ *   onCreate: (key: Bytes) => void }} props
  */
-export function KeyList({ route, access, writes, onWrite, onCreate }) {
+export function KeyList({ route, access, writes, hasHistory, onWrite, onCreate }) {
   const { db, prefix, delimiter } = route;
   const detection = useDetection(db, access);
   const { entries, search, error, isLoadingMore, reload, loadMore } = useFolder(route, access, writes, detection.isPending);
@@ -92,6 +92,7 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
             ${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} hasMore=${hasMore} />` : !error && "Loading…"}
           </div>`
       }
+      ${hasHistory && entries && html`<${UnlistedKey} route=${route} entries=${entries} />`}
       ${search?.cursor && html`<p class="quiet" role="status">Searched about ${plural(search.visits, "key")} so far.</p>`}
       <div class="bar foot">
         <span class="quiet" role="status">${entries && `${count(entries.length)}${hasMore ? "+" : ""} shown`}</span>
@@ -161,6 +162,20 @@ function Path({ route: { db, delimiter }, folder }) {
         </a>`,
       )}
     </nav>`;
+}
+
+/**
+ * A deleted key is not listed, so this links to the key whose whole name is the search text.
+ * @param {{ route: Route, entries: Entry[] }} props
+ */
+function UnlistedKey({ route, entries }) {
+  const { prefix, delimiter, pattern = "" } = route;
+  const key = new Uint8Array([...prefix, ...utf8(pattern)]);
+  const isOpenFolder = entries.length > 0 && folderOf(key, delimiter).length === key.length;
+  if (!key.length || isOpenFolder || /[*?[\\]/.test(pattern) || entries.some((entry) => !compare(entry.key, key))) return null;
+
+  const link = href({ ...route, key, revision: undefined });
+  return html`<p class="wrap"><a href=${link}>Versions of <${KeyName} bytes=${key} /></a></p>`;
 }
 
 /** @param {{ route: Route, canWrite: boolean, hasMore: boolean }} props */

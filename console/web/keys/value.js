@@ -6,7 +6,7 @@ import { plural, remaining, size } from "../lib/format.js";
 import { useAction, useNow, useRequest, useShortcuts } from "../lib/hooks.js";
 import { html, useMemo, useRef, useState } from "../lib/preact.js";
 import { folderOf, href, navigate } from "../lib/route.js";
-import { Facts, KeyName, LoadError, Outcome } from "../lib/widgets.js";
+import { ConflictNotice, Facts, KeyName, LoadError, Outcome } from "../lib/widgets.js";
 import { Comparison } from "./compare.js";
 import { Content } from "./content.js";
 import { DeleteDialog, ExpiryDialog, ReplaceDialog } from "./dialogs.js";
@@ -27,7 +27,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
   const [dialog, setDialog] = useState(/** @type {keyof typeof DIALOGS | null} */ (null));
   const versions = useRequest(
     async (signal) => (hasHistory && value !== undefined ? readVersions(place, signal) : undefined),
-    [value && value.etag],
+    [value === null ? (editor.latest ?? null) : value?.etag],
   );
 
   const reload = () => action.run(editor.reload);
@@ -36,7 +36,8 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
     reload();
   };
   const save = () => isDirty && canSave && overwrite();
-  const overwrite = () => action.run(async () => ((await editor.save()) ? "Saved." : undefined));
+  const overwrite = () =>
+    action.run(async () => ((await editor.save()) ? "Saved." : "Nothing was saved, because the key has changed."));
   useShortcuts({ "Ctrl s": save });
 
   /**
@@ -63,21 +64,26 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
 
   function body() {
     if (value === undefined) return html`<${LoadError} error=${editor.error} />`;
+    const change = value ? "Someone else has changed this key." : "This key was deleted or has expired.";
     if (conflict) {
       return html`
-        <p class="notice" role="alert">
-          ${conflict.theirs ? "Someone else has changed this key." : "This key was deleted or has expired."} Nothing was saved.
-          ${!conflict.theirs && " If you overwrite it, it will not have its old expiry."}
-        </p>
-        <${Comparison} left=${conflict.theirs} leftTitle="Their version" right=${conflict.mine} rightTitle="Your version" />
+        <${ConflictNotice} theirs=${value ?? editor.latest}>
+          ${change} Nothing was saved.${!value && " If you overwrite it, it will not have its old expiry."}
+        <//>
+        <${Comparison} left=${value} leftTitle="Their version" right=${conflict} rightTitle="Your version" />
         <div class="bar">
-          <button onClick=${reload}>${conflict.theirs ? "Use their version" : "Discard my changes"}</button>
+          <button onClick=${reload}>${value ? "Use their version" : "Discard my changes"}</button>
           <button onClick=${editor.merge}>Back to the editor</button>
           <button class="primary danger" onClick=${overwrite}>Overwrite with mine</button>
         </div>`;
     }
     if (route.revision) {
       return html`<${OldVersion} place=${place} route=${route} current=${value} onRestore=${canWrite && !isDirty && restore} />`;
+    }
+    if (editor.isStale) {
+      return html`
+        <p class="notice">${change} Save shows your choices again.</p>
+        <${Content} value=${editor.base} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load} />`;
     }
     if (value === null) {
       const last = versions.data?.find(({ op }) => op === "set");
@@ -100,7 +106,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         <//>`;
     }
     return html`
-      <${Content} value=${value} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load}>
+      <${Content} value=${editor.base} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load}>
         ${!isDirty && html`<button onClick=${reload}>Reload</button>`}
         <button onClick=${download}>Download</button>
         ${canWrite && [open("Replace"), open("Rename"), open("Expiry"), open("Delete")]}
@@ -113,7 +119,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       }`;
   }
 
-  const canSave = canWrite && editor.text !== undefined && !conflict && !route.revision;
+  const canSave = canWrite && value !== undefined && editor.text !== undefined && !conflict && !route.revision;
   const hasJsonWarning = useMemo(
     () => value && editor.text !== undefined && isInvalidJson(value.contentType, editor.text),
     [value?.contentType, editor.text],
@@ -129,7 +135,9 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         <div class="content">
           ${body()}
           <div class="bar">
-            ${canSave && saveButtons}<${Outcome} action=${isDirty ? { ...action, message: undefined } : action} />
+            ${canSave && saveButtons}
+            ${editor.restoreDraft && html`<button onClick=${editor.restoreDraft}>Restore my draft</button>`}
+            <${Outcome} action=${isDirty ? { ...action, message: undefined } : action} />
           </div>
         </div>
         ${hasHistory && !conflict && html`<${Versions} ...${versions} route=${route} current=${value} />`}

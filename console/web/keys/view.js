@@ -10,7 +10,7 @@ import { KeyList } from "./list.js";
 const ValuePanel = lazy(async () => (await import("./value.js")).ValuePanel);
 
 /** @param {ViewProps} props */
-export function KeysView({ route, info, access }) {
+export function KeysView({ route, info, access, restarts }) {
   const { db, key, prefix, delimiter } = route;
   // Counts the user's writes, so that the list reloads after each one.
   const [writes, setWrites] = useState(0);
@@ -31,17 +31,19 @@ export function KeysView({ route, info, access }) {
     },
   });
 
+  const hasHistory = info.features.includes("history");
   const canCreate = access.canWrite({ db, key: EMPTY });
   const hint = key
     ? "Your token does not allow reading this key."
     : `Select a key to see its value${canCreate ? ", or create one" : ""}.`;
   return html`
     <main class=${key && access.canRead({ db, key }) ? "keys has-value" : "keys"}>
-      <${KeyList} route=${route} access=${access} writes=${writes} onWrite=${onWrite} onCreate=${onCreate} />
+      <${KeyList} route=${route} access=${access} writes=${writes + restarts} hasHistory=${hasHistory} onWrite=${onWrite}
+        onCreate=${onCreate} />
       ${
         key && access.canRead({ db, key })
           ? html`<${ValuePanel} key="${db}/${toBase64Url(key)}/${openings}" place=${{ db, key }} route=${route}
-            onWrite=${onWrite} canWrite=${access.canWrite({ db, key })} hasHistory=${info.features.includes("history")} />`
+            onWrite=${onWrite} canWrite=${access.canWrite({ db, key })} hasHistory=${hasHistory} />`
           : html`<p class="value centered quiet">${hint}</p>`
       }
     </main>`;

@@ -26,12 +26,13 @@ export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {string} detail
-   * @param {number} [itemsDone] The number of items that a failed import completed, if it is known.
+   * @param {{ code?: string, items_done?: number }} problem `items_done` counts the items that a failed import completed.
    */
-  constructor(status, detail, itemsDone) {
+  constructor(status, detail, { code, items_done } = {}) {
     super(detail.charAt(0).toUpperCase() + detail.slice(1));
     this.status = status;
-    this.itemsDone = itemsDone;
+    this.code = code;
+    this.itemsDone = items_done;
   }
 }
 
@@ -76,18 +77,20 @@ export async function request(path, { query = {}, ...init } = {}) {
   if (response.status === 401 && token === getToken()) apiEvents.dispatchEvent(new Event("unauthenticated"));
   const hasProblem = init.method !== "HEAD" && response.headers.get("Content-Type")?.includes("json");
   const problem = hasProblem ? await response.json() : {};
-  throw new ApiError(
-    response.status,
-    problem.detail ?? `The server responded with status ${response.status}.`,
-    problem.items_done,
-  );
+  throw new ApiError(response.status, problem.detail ?? `The server responded with status ${response.status}.`, problem);
 }
 
 /**
  * @param {string} path
  * @param {Options} [options]
  */
-export const requestJson = async (path, options) => (await request(path, options)).json();
+export async function requestJson(path, options) {
+  const response = await request(path, options);
+  const text = await response.text().catch(() => {
+    throw new ApiError(0, "The server did not complete its response.");
+  });
+  return JSON.parse(text);
+}
 
 /**
  * Saves data as a file. The type prevents the browser from displaying it.

@@ -1,13 +1,14 @@
 // Hooks for requests, events and the keyboard.
 
-import { hasStatus, requestJson } from "./api.js";
+import { ApiError, hasStatus, requestJson } from "./api.js";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "./preact.js";
 
 export const RETRY_MS = 2000;
 
 /**
  * Calls `load` now, whenever `inputs` change, and `everyMs` after each response while the tab is visible. A new call aborts the
- * previous one. If the server is unavailable, the last data is kept and the call is retried.
+ * previous one. If the server is unavailable, the last data is kept and the call is retried. If the cursor in that data is
+ * stale, the call is retried without the data.
  * @template T
  * @param {(signal: AbortSignal, previous?: T) => Promise<T | undefined>} load
  * @param {unknown[]} inputs
@@ -28,11 +29,12 @@ export function useRequest(load, inputs, everyMs) {
         (error) => ({ error }),
       );
       if (controller.signal.aborted) return;
-      rerender({ ...Object.assign(result, outcome) });
-      if (everyMs || hasStatus(outcome.error, 0, 502, 503, 504)) schedule();
+      const isStale = outcome.error instanceof ApiError && outcome.error.code === "stale-cursor";
+      rerender({ ...Object.assign(result, isStale ? { data: undefined, error: undefined } : outcome) });
+      if (everyMs || isStale || hasStatus(outcome.error, 0, 502, 503, 504)) schedule();
     };
     const schedule = () => {
-      timer = window.setTimeout(() => (document.hidden ? schedule() : run()), result.error ? RETRY_MS : everyMs);
+      timer = window.setTimeout(() => (document.hidden ? schedule() : run()), result.error || !everyMs ? RETRY_MS : everyMs);
     };
     run();
     return () => {
@@ -50,22 +52,36 @@ export function useRequest(load, inputs, everyMs) {
  */
 export const usePoll = (path, everyMs) => useRequest((signal) => requestJson(path, { signal }), [path], everyMs);
 
+/** @typedef {{ isBusy?: boolean, message?: string | void, error?: Error }} ActionState */
+
+/** Dispatches "result" for an action that ends after the user has left its component. The detail is a `LateResult`. */
+export const actionEvents = new EventTarget();
+
+/** @typedef {{ text: string, isError: boolean, hash: string }} LateResult `hash` is where the action started. */
+
 /** Runs a user's actions one at a time, and keeps the last error or the message that the last action returned. */
 export function useAction() {
-  const [state, setState] = useState(/** @type {{ isBusy?: boolean, message?: string | void, error?: Error }} */ ({}));
-  const isRunning = useRef(false);
+  const [state, setState] = useState(/** @type {ActionState} */ ({}));
+  const own = useRef({ isRunning: false, isShown: true }).current;
+  useLayoutEffect(() => () => void (own.isShown = false), []);
+
   /** @param {() => Promise<string | void>} action */
   const run = async (action) => {
-    if (isRunning.current) return;
-    isRunning.current = true;
+    if (own.isRunning) return;
+    const { hash } = location;
+    own.isRunning = true;
     setState({ isBusy: true });
-    setState(
-      await action().then(
-        (message) => ({ message }),
-        (error) => ({ error }),
-      ),
+
+    /** @type {ActionState} */
+    const result = await action().then(
+      (message) => ({ message }),
+      (error) => ({ error }),
     );
-    isRunning.current = false;
+    own.isRunning = false;
+
+    const text = result.error?.message ?? result.message;
+    if (own.isShown) setState(result);
+    else if (text) actionEvents.dispatchEvent(new CustomEvent("result", { detail: { text, isError: "error" in result, hash } }));
   };
   return { ...state, run };
 }
@@ -96,6 +112,28 @@ export function useShortcuts(handlers) {
     if (isInField && !hasCtrl) return;
     event.preventDefault();
     handler();
+  });
+}
+
+/**
+ * Ignores a repeated press that would act on something that the user has not seen: the second click of a double-click on a
+ * dangerous button or on a button that has just appeared, and Enter while it is held down.
+ */
+export function ignoreRepeatedPresses() {
+  /** @type {Element | null} */
+  let clicked = null;
+  const onClick = (/** @type {MouseEvent} */ event) => {
+    const button = /** @type {Element} */ (event.target).closest("button");
+    if (event.detail < 2) clicked = button;
+    else if (button && (button !== clicked || button.matches(".danger"))) {
+      event.preventDefault();
+      event.stopPropagation();
+    }
+  };
+  addEventListener("click", onClick, { capture: true });
+  addEventListener("keydown", (event) => {
+    const isInText = /** @type {Element} */ (event.target).matches("textarea");
+    if (event.key === "Enter" && event.repeat && !isInText) event.preventDefault();
   });
 }
 

@@ -37,6 +37,16 @@ export const Outcome = ({ action: { isBusy, message, error } }) =>
   </p>`;
 
 /**
+ * Reports a conflict with `theirs`. Each new conflict takes the focus, so that a second Enter cannot choose how to resolve it.
+ * @param {{ theirs: unknown, children: Children }} props
+ */
+export function ConflictNotice({ theirs, children }) {
+  const notice = /** @type {Ref<HTMLElement>} */ (useRef(null));
+  useLayoutEffect(() => notice.current?.focus(), [theirs]);
+  return html`<p ref=${notice} class="notice" role="alert" tabindex="-1">${children}</p>`;
+}
+
+/**
  * `note` is a remark at the right of the title, and `aside` follows it.
  * @param {{ title: string, note?: string, aside?: Children, span?: string, error?: Error, children: Children }} props
  */
@@ -67,16 +77,23 @@ export const Figures = ({ figures }) => html`
   </p>`;
 
 /**
- * A column whose name ends with "#" is aligned as numbers.
- * @param {{ columns: string[], rows: Children[][], empty?: string }} props
+ * A column whose name ends with "#" is aligned as numbers. `ids` identify the rows, so that the focus follows a row that moves.
+ * @param {{ columns: string[], rows: Children[][], ids?: string[], empty?: string }} props
  */
-export function Table({ columns, rows, empty }) {
+export function Table({ columns, rows, ids, empty }) {
+  // An element loses the focus when it is moved.
+  const focused = /** @type {HTMLElement | null} */ (document.activeElement);
+  useLayoutEffect(() => {
+    if (ids && document.activeElement === document.body) focused?.focus({ preventScroll: true });
+  });
+
   if (!rows.length) return html`<p class="quiet">${empty}</p>`;
   const align = columns.map((name) => (name.endsWith("#") ? "number" : undefined));
+  const cell = (/** @type {Children} */ content, /** @type {number} */ at) => html`<td class=${align[at]}>${content}</td>`;
   return html`
     <div class="table" tabindex="0"><table>
       <thead><tr>${columns.map((name, at) => html`<th class=${align[at]}>${name.replace("#", "")}</th>`)}</tr></thead>
-      <tbody>${rows.map((cells) => html`<tr>${cells.map((cell, at) => html`<td class=${align[at]}>${cell}</td>`)}</tr>`)}</tbody>
+      <tbody>${rows.map((cells, index) => html`<tr key=${ids?.[index]}>${cells.map(cell)}</tr>`)}</tbody>
     </table></div>`;
 }
 
@@ -97,7 +114,8 @@ export const withFields = (submit) => (/** @type {SubmitEvent} */ event) => {
 };
 
 /**
- * A modal form. It closes when `onSubmit` succeeds, and otherwise shows the error and keeps the input.
+ * A modal form. It closes when `onSubmit` succeeds, and otherwise shows the error and keeps the input. A dangerous one starts
+ * with the focus on Cancel, unless a field has `autofocus`.
  * @param {{ title: string, submit?: string, isDangerous?: boolean, children: Children, onClose: () => void, onSubmit?: (fields:
  *   Record<string, any>) => Promise<unknown> }} props
  */
@@ -108,6 +126,10 @@ export function Dialog({ title, submit, isDangerous, children, onSubmit, onClose
   // Closing the element, unlike removing it, returns the focus to where it was.
   const close = () => {
     dialog.current?.close();
+    // After a click in the dialog, Chromium returns the focus to a field without a caret, so the field ignores typing.
+    const field = /** @type {HTMLElement | null} */ (document.querySelector("input:focus, textarea:focus"));
+    field?.blur();
+    field?.focus();
     onClose();
   };
   return html`
@@ -117,7 +139,7 @@ export function Dialog({ title, submit, isDangerous, children, onSubmit, onClose
         ${children}
         <${Outcome} action=${action} />
         <div class="bar end">
-          <button type="button" onClick=${close}>${submit ? "Cancel" : "Close"}</button>
+          <button type="button" autofocus=${isDangerous} onClick=${close}>${submit ? "Cancel" : "Close"}</button>
           ${submit && html`<button class=${isDangerous ? "primary danger" : "primary"}>${submit}</button>`}
         </div>
       </form>

@@ -13,12 +13,38 @@ const RENDER_MS = 200;
  */
 
 /**
+ * The only feed that is being followed.
+ * @type {{ inputs: unknown[], controller: AbortController, rows: any[], total: number, status: string } | undefined}
+ */
+let current;
+
+/**
+ * Returns the current feed if it has these inputs, and otherwise replaces it.
+ * @param {((listener: Listener<any>) => unknown) | undefined} follow
+ * @param {unknown[]} inputs
+ */
+function open(follow, inputs) {
+  if (current && !current.controller.signal.aborted && current.inputs.every((input, at) => input === inputs[at])) return current;
+  current?.controller.abort();
+
+  /** @type {NonNullable<typeof current>} */
+  const feed = { inputs, controller: new AbortController(), rows: [], total: 0, status: follow ? "Connecting…" : "" };
+  const onRows = (/** @type {unknown[]} */ added) => {
+    feed.rows = [...added.toReversed(), ...feed.rows].slice(0, ROWS_MAX);
+    feed.total += added.length;
+  };
+  follow?.({ signal: feed.controller.signal, onRows, onStatus: (status) => (feed.status = status) });
+  return (current = feed);
+}
+
+/**
  * Calls `follow` now and whenever `inputs` change. A pause freezes the rows, but the stream continues.
  * @template Row
  * @param {((listener: Listener<Row>) => unknown) | undefined} follow Undefined if there is nothing to follow.
  * @param {unknown[]} inputs
+ * @param {{ outlivesView?: boolean }} options A feed that outlives its view continues until another feed replaces it.
  */
-export function useFeed(follow, inputs) {
+export function useFeed(follow, inputs, { outlivesView } = {}) {
   const [feed, setFeed] = useState({ rows: /** @type {Row[]} */ ([]), total: 0 });
   const [status, setStatus] = useState("");
   const [paused, setPaused] = useState(/** @type {typeof feed | null} */ (null));
@@ -26,20 +52,17 @@ export function useFeed(follow, inputs) {
   useShortcuts({ p: togglePause });
 
   useLayoutEffect(() => {
-    const controller = new AbortController();
-    let latest = { rows: /** @type {Row[]} */ ([]), total: 0 };
-    const onRows = (/** @type {Row[]} */ added) => {
-      latest = { rows: [...added.toReversed(), ...latest.rows].slice(0, ROWS_MAX), total: latest.total + added.length };
+    const source = open(follow, inputs);
+    const update = () => {
+      setFeed((shown) => (shown.rows === source.rows ? shown : { rows: source.rows, total: source.total }));
+      setStatus(source.status);
     };
 
-    setFeed(latest);
+    update();
     setPaused(null);
-    setStatus(follow ? "Connecting…" : "");
-
-    follow?.({ signal: controller.signal, onRows, onStatus: setStatus });
-    const timer = setInterval(() => setFeed(latest), RENDER_MS);
+    const timer = setInterval(update, RENDER_MS);
     return () => {
-      controller.abort();
+      if (!outlivesView) source.controller.abort();
       clearInterval(timer);
     };
   }, inputs);

@@ -25,7 +25,7 @@ function permittedPatterns({ isAdmin, whoami, readable }) {
 /** @param {ViewProps} props */
 export function Messages({ route, access }) {
   const { channel = "" } = route;
-  const feed = useFeed(channel ? subscribe.bind(null, channel) : undefined, [channel, access]);
+  const feed = useFeed(channel ? subscribe.bind(null, channel) : undefined, [channel, access], { outlivesView: true });
 
   const rows = useMemo(() => feed.rows.map(row), [feed.rows]);
   const link = (/** @type {string} */ pattern) => html`

@@ -70,7 +70,7 @@ export async function subscribe(text, { signal, onRows, onStatus }) {
       onStatus("Reconnecting…");
     } catch (error) {
       if (signal.aborted) return;
-      if (hasStatus(error, 400, 403, 404, 414, 422)) return onStatus(`${/** @type {Error} */ (error).message}.`);
+      if (hasStatus(error, 400, 401, 403, 404, 414, 422)) return onStatus(`${/** @type {Error} */ (error).message}.`);
       onStatus(error instanceof ApiError && error.status ? `${error.message}. Retrying…` : "Reconnecting…");
     }
 

@@ -23,7 +23,7 @@ function parentOf(prefix) {
 }
 
 /** @param {ViewProps} props */
-export function MemoryView({ route, access }) {
+export function MemoryView({ route, access, restarts }) {
   const { view, db, prefix } = route;
   const canRead = access.canRead({ db, key: prefix });
   const [scans, setScans] = useState(0);
@@ -47,7 +47,7 @@ export function MemoryView({ route, access }) {
       </div>
       ${
         canRead
-          ? html`<${Report} key="${db}/${toBase64Url(prefix)}/${scans}" db=${db} prefix=${prefix} />`
+          ? html`<${Report} key="${db}/${toBase64Url(prefix)}/${scans + restarts}" db=${db} prefix=${prefix} />`
           : html`<div class="card full"><${PrefixChoices} route=${route} access=${access} /></div>`
       }
     </main>`;

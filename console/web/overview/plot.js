@@ -8,6 +8,9 @@ import { Card } from "../lib/widgets.js";
 const EXTENT = 1000;
 const SPAN_MIN_MS = 60_000;
 
+/** Samples that are this many intervals apart have a gap between them, as after an outage. */
+const GAP_INTERVALS = 1.9;
+
 /**
  * @typedef {(sample: Api.Sample) => number | null} Series
  * @typedef {object} Chart
@@ -18,6 +21,7 @@ const SPAN_MIN_MS = 60_000;
  * @property {number} [max] The top of the axis, if it is fixed.
  * @property {boolean} [isBytes] Whether the top of the axis is a power of two.
  * @property {string} [span]
+ * @property {number} [intervalMs] The time between two samples, if it is not a second.
  */
 
 /**
@@ -63,16 +67,18 @@ const line = (points) =>
  * @param {Chart} chart
  * @param {Api.Sample[]} samples
  */
-function layOut({ series, max, isBytes }, samples) {
+function layOut({ series, max, isBytes, intervalMs = 1000 }, samples) {
   const readers = Object.values(series);
   const end = samples.at(-1)?.time_ms ?? Date.now();
   const start = Math.min(samples.at(0)?.time_ms ?? end, end - SPAN_MIN_MS);
   const top = max ?? axisTop(Math.max(1, ...readers.flatMap((read) => samples.map((sample) => read(sample) ?? 0))), isBytes);
   const xOf = (/** @type {Api.Sample} */ sample) => Math.round((EXTENT * (sample.time_ms - start)) / (end - start));
   const lines = readers.map((read) => {
-    const points = samples.map((sample) => {
+    const points = samples.flatMap((sample, at) => {
       const value = read(sample);
-      return value === null ? null : [xOf(sample), Math.round(EXTENT * (1 - value / top))];
+      const point = value === null ? null : [xOf(sample), Math.round(EXTENT * (1 - value / top))];
+      const followsGap = at > 0 && sample.time_ms - samples[at - 1].time_ms > GAP_INTERVALS * intervalMs;
+      return followsGap ? [null, point] : [point];
     });
     return segmentsOf(points);
   });

@@ -92,10 +92,11 @@ export function OverviewView({ info, access, health }) {
         isPartitioned=${isPartitioned} scope=${scope} onScope=${setChosen} />`
       }
       <${Totals} own=${stats} isCluster=${isCluster} />
-      ${charts.map(
-        (chart) => html`<${Plot} chart=${chart} isStale=${isStale} note=${isStale ? "no current data" : notes[chart.title]}
-          samples=${chart.title === "Keys" && isPartitioned && isTotal ? keyCounts : samples} />`,
-      )}
+      ${charts.map((chart) => {
+        const isPolled = chart.title === "Keys" && isPartitioned && isTotal;
+        return html`<${Plot} chart=${isPolled ? { ...chart, intervalMs: TABLES_MS } : chart} isStale=${isStale}
+          note=${isStale ? "no current data" : notes[chart.title]} samples=${isPolled ? keyCounts : samples} />`;
+      })}
       <${HotKeys} members=${responding} />
       <${Disk} ...${stats} note=${isCluster && "of the member that serves this page"} />
       <${SlowRequests} members=${responding} isCluster=${isCluster} canClear=${access.isAdmin} />
@@ -162,10 +163,11 @@ function HotKeys({ members }) {
   /** @type {{ data?: Api.Popular[], error?: Error }} */
   const { data, error } = usePollOfEach("popular", HOT_KEYS_MAX * members.length, members);
   const hottest = data && totalHotKeys(data).slice(0, HOT_KEYS_MAX);
+  const ids = hottest?.map((item) => `${item.db} ${keyOf(item)}`);
   const rows = hottest?.map((item) => [reportedKey(item.db, item), rate(item.requests_per_second)]);
   return html`
     <${Card} title="Hot keys" error=${error} note=${data && `sampled over ${milliseconds(data[0].window_ms)}`}>
-      ${rows && html`<${Table} columns=${["Key", "Requests/s#"]} rows=${rows} empty="No key is requested often." />`}
+      ${rows && html`<${Table} columns=${["Key", "Requests/s#"]} rows=${rows} ids=${ids} empty="No key is requested often." />`}
     <//>`;
 }
 

@@ -84,7 +84,9 @@ export function Export({ access, stats }) {
  * @param {boolean} isPartitioned
  */
 function explainFailedImport(error, isPartitioned) {
-  const cause = error.message.replace(/; items processed before the error: \d+; resume with skip=\d+$|\.$/, "");
+  const cause = error.message
+    .replace(/; items processed before the error: \d+; resume with skip=\d+$|\.$/, "")
+    .replace("skip one more item", `run kvcli import --mode insert --skip ${(error.itemsDone ?? 0) + 1}`);
   // A batch that spans partitions, or that fails in the store, can be written in part.
   const wroteNothing = error.itemsDone === 0 && (hasStatus(error, 400, 422) || (hasStatus(error, 403) && !isPartitioned));
   const outcome = wroteNothing

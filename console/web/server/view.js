@@ -1,8 +1,8 @@
 // The Server view: this server's state, settings and maintenance, and its cluster.
 
-import { request } from "../lib/api.js";
+import { request, requestJson } from "../lib/api.js";
 import { count, milliseconds, size } from "../lib/format.js";
-import { useAction, usePoll } from "../lib/hooks.js";
+import { useAction, usePoll, useRequest } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { Card, Facts, KeyName, Outcome, Table } from "../lib/widgets.js";
 import { Members } from "./members.js";
@@ -10,7 +10,7 @@ import { Partitions } from "./partitions.js";
 import { Export, Import } from "./transfer.js";
 
 /** @param {ViewProps} props */
-export function ServerView({ info, access, health }) {
+export function ServerView({ info, access, health, restarts }) {
   /** @type {{ data?: Api.Stats, error?: Error }} */
   const { data: stats, error } = usePoll("stats", 3000);
   const isPartitioned = info.features.includes("partitions");
@@ -34,7 +34,12 @@ export function ServerView({ info, access, health }) {
       ${isPartitioned && html`<${Partitions} />`}
       ${stats && access.readable.length > 0 && html`<${Export} access=${access} stats=${stats} />`}
       ${access.writable.length > 0 && html`<${Import} access=${access} isPartitioned=${isPartitioned} />`}
-      ${stats && access.isAdmin && html`<${Administration} hasDisk=${stats.durability.policy !== "in-memory"} />`}
+      ${
+        stats &&
+        access.isAdmin &&
+        html`<${Administration} hasDisk=${stats.durability.policy !== "in-memory"}
+        restarts=${restarts} />`
+      }
       <${Card} title="Limits" span="full"><div class="limits"><${Facts} facts=${formatLimits(info.limits)} /></div><//>
     </main>`;
 }
@@ -106,10 +111,10 @@ function Permissions({ access }) {
   return html`<${Facts} facts=${facts} />`;
 }
 
-/** @param {{ hasDisk: boolean }} props */
-function Administration({ hasDisk }) {
+/** @param {{ hasDisk: boolean, restarts: number }} props */
+function Administration({ hasDisk, restarts }) {
   /** @type {{ data?: Api.Settings, error?: Error, reload: () => void }} */
-  const { data, error, reload } = usePoll("admin/settings");
+  const { data, error, reload } = useRequest((signal) => requestJson("admin/settings", { signal }), [restarts]);
   const action = useAction();
   const takeSnapshot = () =>
     action.run(async () => {

@@ -5,7 +5,7 @@ import { escapeKey } from "../../lib/bytes.js";
 import { size } from "../../lib/format.js";
 import { NOUNS, abbreviate, cellsOf, dateTime, fieldOf, timeOfId, valueOf } from "../../lib/members.js";
 import { html, useMemo, useState } from "../../lib/preact.js";
-import { Dialog, Facts } from "../../lib/widgets.js";
+import { ConflictNotice, Dialog, Facts } from "../../lib/widgets.js";
 import { indentJson, isJson } from "../formats.js";
 import { EDITABLE_BYTES_MAX } from "../store.js";
 import { MemberFields, NewMembers, pairsOf, toPlainText } from "./form.js";
@@ -114,10 +114,10 @@ function useChange({ place, type, row, onChange }) {
   const notice =
     theirs &&
     html`
-    <p class="notice" role="alert">
+    <${ConflictNotice} theirs=${theirs}>
       Someone else has changed this ${NOUNS[type].one}.
       ${hasNewExpiry && (theirs.expiresAtMs > 0 ? ` It now expires at ${expiry}.` : " It no longer expires.")}
-    </p>
+    <//>
     <${Readout} label=${type === "zset" ? "Their score" : "Their value"} bytes=${theirs.value} />
     <label class="check"><input type="checkbox" name="isForced" />Continue even if it changes again</label>`;
   return { original, notice, change };
