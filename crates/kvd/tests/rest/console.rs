@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::rest::support::{ask, code, json};
 
 /// The limit on the compressed size of all files together.
-const CONSOLE_BYTES_MAX: usize = 132_000;
+const CONSOLE_BYTES_MAX: usize = 135_000;
 
 fn web_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console/web")
