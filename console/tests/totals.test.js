@@ -120,8 +120,10 @@ test("another member's slow log obeys the token, and can be cleared", async (t) 
     member.args = [...member.args, "--set", `security.admin_token_file=${file}`, "--set", "slow_log.threshold=0s"];
     member.token = token;
     await member.start();
-    await eventually(async () => assert.ok((await member.json("health")).healthy));
+    // The cluster is not healthy until all members have the same settings.
+    await eventually(async () => assert.equal((await member.json("health")).copies, 3));
   }
+  await eventually(async () => assert.ok((await first.json("health")).healthy));
   const reader = await first.kvd("token", "create", "reader", "--read=public/");
 
   const slowLog = async (/** @type {string} */ secret, method = "GET") =>
