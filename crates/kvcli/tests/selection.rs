@@ -114,18 +114,14 @@ fn the_pipelines_in_the_help_pass_exact_keys() {
 }
 
 #[test]
-fn a_misread_listing_gets_the_pipeline_that_works() {
+fn a_listing_in_another_form_gets_the_pipeline_that_works() {
     let (_server, user) = start();
     user.ok(r"kvcli set --escapes 'user:\t3=c'");
 
     for (line, code) in [
-        ("kvcli list | kvcli get --keys-from -", 1),
-        ("kvcli list | kvcli exists --keys-from -", 1),
-        ("kvcli list | kvcli get --keys-from - -0", 1),
-        ("kvcli list -0 user: | kvcli get --keys-from -", 1),
-        ("kvcli list | kvcli delete --keys-from - --require", 1),
-        ("kvcli list | kvcli delete --keys-from - --dry-run", 0),
-        ("kvcli list user: | kvcli delete --keys-from -", 0),
+        ("kvcli list | kvcli delete --keys-from -", 2),
+        ("kvcli list | kvcli delete --keys-from - -0", 2),
+        ("kvcli list -0 | kvcli delete --keys-from -", 8),
     ] {
         let message = user.run(line, code);
         assert!(user.ok(suggestion(&message)).contains("user:\\t3\tc\n"), "{line}: {message}");

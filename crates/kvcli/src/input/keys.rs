@@ -8,11 +8,14 @@ use kvd_types::text::lines;
 
 use super::arguments::empty_prefix;
 use super::{Files, base64, commas, key, key_format, name};
-use crate::escape::{EscapeStyle, unescape};
+use crate::escape::{EscapeStyle, escape_key, unescape};
 use crate::exit::{Exit, Failure};
 use crate::flags::{KeyFormat, Keys, List};
 use crate::syntax;
 use crate::words::{ArgKind, Word};
+
+const EXACT_KEYS: &str =
+    "to pass on a listing, use -0 on both sides, as in `kvcli list -0 | kvcli get --keys-from - -0`";
 
 /// Returns the keys from the arguments, followed by the keys from the file.
 pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
@@ -22,17 +25,42 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
     }
 
     if let Some(path) = &arguments.keys_from {
-        let path = path.as_os_str().as_bytes();
-        keys.extend(match files.notation.key_format {
-            Some(format @ (KeyFormat::Escaped | KeyFormat::Base64)) => encoded(path, format, arguments.null, files)?,
-            _ if arguments.null => ended_by_nul(&files.read(path)?)?,
-            _ => of_lines(path, files.text(path)?.as_bytes())?,
-        });
+        keys.extend(of_file(path.as_os_str().as_bytes(), arguments.null, files)?);
     } else if keys.is_empty() {
         return Err(Failure::usage("no key given").hint("pass a key as an argument; for the empty key, use -k ''"));
     }
 
     Ok(keys)
+}
+
+/// Reads the keys of `--keys-from`, and adds a doubt if they are probably a listing in another form.
+fn of_file(path: &[u8], null: bool, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
+    let format = files.notation.key_format;
+    if let Some(format @ (KeyFormat::Escaped | KeyFormat::Base64)) = format {
+        return encoded(path, format, null, files);
+    }
+
+    let (keys, is_doubtful) = if null {
+        let bytes = files.read(path)?;
+        (ended_by_nul(&bytes)?, bytes.ends_with(b"\n") && !bytes.contains(&0))
+    } else {
+        let text = files
+            .text(path)
+            .map_err(|failure| Failure { hint: failure.hint.or(Some(EXACT_KEYS.to_owned())), ..failure })?;
+        (of_lines(path, text.as_bytes())?, lines(text.as_bytes()).any(is_escaped))
+    };
+    if is_doubtful && format.is_none() {
+        files.doubts.push(format!(
+            "{} looks like the plain output of `list`; for these exact keys, add --key-format literal; {EXACT_KEYS}",
+            name(path)
+        ));
+    }
+    Ok(keys)
+}
+
+/// Returns whether `line` is how `list` prints another key.
+fn is_escaped(line: &[u8]) -> bool {
+    line.contains(&b'\\') && unescape(line, EscapeStyle::Tsv).is_ok_and(|key| escape_key(&key).as_bytes() == line)
 }
 
 /// Returns the key of a single-key command.

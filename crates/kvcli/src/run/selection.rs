@@ -12,14 +12,11 @@ use kvd_client::{Key, ListOptions, ListValues};
 use serde_json::{Map, Value};
 
 use super::count_of_keys;
-use crate::escape::{EscapeStyle, escape, escape_as, escape_key, unescape};
+use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::input::shell_quote;
 use crate::render::{self, Output, json_field};
 use crate::syntax::{self, Backslashes};
-
-const EXACT_KEYS: &str = "a key looks like the output of `list`, with its escapes or separators. To pass the exact \
-    keys, use -0 on both sides, as in `kvcli list -0 | kvcli get --keys-from - -0`";
 
 /// The kind of glob pattern that a name or a prefix resembles.
 enum Pattern<'p> {
@@ -116,9 +113,6 @@ pub(super) fn explain_missing<'k>(output: &mut Output, keys: impl IntoIterator<I
 /// Returns a hint if the name of a missing key suggests that the user meant other keys.
 pub(super) fn missing_hint(key: &Key<'_>) -> Option<String> {
     let name = key.as_bytes();
-    if looks_like_a_listing(name) {
-        return Some(EXACT_KEYS.to_owned());
-    }
     // The other wildcards are common in keys that contain URLs.
     if !name.contains(&b'*') {
         return None;
@@ -131,14 +125,6 @@ pub(super) fn missing_hint(key: &Key<'_>) -> Option<String> {
         }
         _ => hint,
     })
-}
-
-/// Returns whether `name` is how `list` prints another key, or is a listing that was split at the wrong separator.
-fn looks_like_a_listing(name: &[u8]) -> bool {
-    let is_escaped =
-        unescape(name, EscapeStyle::Tsv).is_ok_and(|key| key != name && escape_key(&key).as_bytes() == name);
-    let has_several_keys = matches!(name, [rest @ .., separator @ (b'\n' | b'\0')] if rest.contains(separator));
-    is_escaped || has_several_keys
 }
 
 /// Lists the keys with a prefix, page by page.
