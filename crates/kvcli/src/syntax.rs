@@ -18,15 +18,12 @@ pub(crate) enum SyntaxError {
     MoreThanOne { argument: String },
     #[error("`{piece}`: {reason}")]
     BadEscape { piece: String, reason: BadEscape },
-    #[error("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")]
-    Ambiguous { argument: String, hint: String },
 }
 
 impl SyntaxError {
     /// Returns a hint on how to fix the argument.
     pub(crate) fn hint(&self) -> &str {
         match self {
-            SyntaxError::Ambiguous { hint, .. } => hint,
             SyntaxError::EmptyPiece { .. } => {
                 "quote the pair and write \\, for a literal comma, or use -f KEY=VALUE; for the empty key, use -k ''"
             }
@@ -59,10 +56,7 @@ pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
 /// Parses a list of pairs such as `key1=val,key2=123`.
 pub(crate) fn pairs(argument: &[u8]) -> Result<Vec<Pair>, SyntaxError> {
-    let pieces = pieces(argument)?;
-    let pairs = pieces.iter().map(|piece| pair(piece)).collect::<Result<_, _>>()?;
-    check_commas(argument, &pieces)?;
-    Ok(pairs)
+    pieces(argument)?.into_iter().map(pair).collect()
 }
 
 /// A key and its value, with their escapes.
@@ -88,75 +82,6 @@ pub(crate) fn unexpected_backslash(argument: &[u8], allowed: Backslashes) -> Opt
     let is_allowed = |rest: &&str| allowed == Backslashes::BeforeSeparators && rest[1..].starts_with([',', '=']);
     let rest = text.match_indices('\\').map(|(at, _)| &text[at..]).find(|rest| !is_allowed(rest))?;
     Some(rest.chars().take(2).filter(|letter| !letter.is_control()).collect())
-}
-
-/// Rejects commas that probably belong to a value, as in a URL query, a sentence or JSON. Splitting there would create
-/// an unintended key, or overwrite an existing one.
-fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
-    let (last, followed) = pieces.split_last().expect("an argument has at least one item");
-    let has_space = pieces[1..].iter().any(|piece| without_space(piece).len() < piece.len());
-    let plain: Vec<Vec<u8>> = followed.iter().map(|piece| with_plain_value(piece)).collect();
-    let is_inside = !is_open(argument) && followed.iter().any(|piece| is_open(piece));
-    if !has_space && !is_inside && plain.iter().zip(followed).all(|(plain, piece)| plain == piece) {
-        return Ok(());
-    }
-
-    let mut several: Vec<&[u8]> = plain.iter().map(Vec::as_slice).chain([*last]).collect();
-    for piece in &mut several[1..] {
-        *piece = without_space(piece);
-    }
-    let hint = match (quote_for_hint(argument), quote_for_hint(&several.join(&b','))) {
-        (Some(one), _) if is_inside => format!("for one value, write -f {one}; for several pairs, use one -f per pair"),
-        (Some(one), Some(several)) => format!("for one value, write -f {one}; for several pairs, write {several}"),
-        _ => r"for one value, write -f KEY=VALUE; for several pairs, write \= in values and omit spaces after commas"
-            .to_owned(),
-    };
-    Err(SyntaxError::Ambiguous { argument: quoted(argument), hint })
-}
-
-/// Returns whether `text` has an unclosed quote, brace or bracket.
-fn is_open(text: &[u8]) -> bool {
-    let mut depth = 0_isize;
-    let mut is_quoted = false;
-    for byte in text {
-        match byte {
-            b'"' => is_quoted = !is_quoted,
-            b'{' | b'[' if !is_quoted => depth += 1,
-            b'}' | b']' if !is_quoted => depth -= 1,
-            _ => {}
-        }
-    }
-    is_quoted || depth > 0
-}
-
-/// Strips leading Unicode whitespace, including the no-break spaces of text copied from web pages.
-fn without_space(piece: &[u8]) -> &[u8] {
-    let text = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    &piece[text.len() - text.trim_start().len()..]
-}
-
-/// Escapes each `=` in the value of a pair, except for trailing ones, which may be base64 padding.
-fn with_plain_value(pair: &[u8]) -> Vec<u8> {
-    let value_at = unescaped(pair, b'=').map_or(pair.len(), |equals| equals + 1);
-    let mut plain = pair[..value_at].to_vec();
-    let mut rest = &pair[value_at..];
-    while let Some(equals) = unescaped(rest, b'=')
-        && rest[equals..].iter().any(|byte| *byte != b'=')
-    {
-        plain.extend_from_slice(&rest[..equals]);
-        plain.extend_from_slice(br"\=");
-        rest = &rest[equals + 1..];
-    }
-    plain.extend_from_slice(rest);
-    plain
-}
-
-/// Shell-quotes a word for a hint. Returns `None` if the word is too long or is not UTF-8.
-fn quote_for_hint(word: &[u8]) -> Option<String> {
-    const BYTES_MAX: usize = 300;
-    let word = std::str::from_utf8(word).ok().filter(|word| word.len() <= BYTES_MAX)?;
-    // Prefer single quotes, inside which nothing needs escaping.
-    if word.contains('\'') { shlex::try_quote(word).ok().map(String::from) } else { Some(format!("'{word}'")) }
 }
 
 /// Returns whether `argument` has no unescaped comma or `=`.
@@ -217,7 +142,7 @@ fn quoted(text: &[u8]) -> String {
 }
 
 /// Returns the position of the first unescaped `wanted` byte.
-fn unescaped(text: &[u8], wanted: u8) -> Option<usize> {
+pub(crate) fn unescaped(text: &[u8], wanted: u8) -> Option<usize> {
     let mut escaped = false;
     text.iter().position(|byte| {
         let found = *byte == wanted && !escaped;
@@ -277,61 +202,6 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_commas_are_rejected_with_both_alternatives() {
-        for (argument, one, several) in [
-            ("url=http://h/?a=1,b=2", "'url=http://h/?a=1,b=2'", r"'url=http://h/?a\=1,b=2'"),
-            ("x=1,url=h?a=1&b=2,c=3", "'x=1,url=h?a=1&b=2,c=3'", r"'x=1,url=h?a\=1&b\=2,c=3'"),
-            ("addr=1 Main St, apt=2", "'addr=1 Main St, apt=2'", "'addr=1 Main St,apt=2'"),
-            ("a=1,\tb=2", "'a=1,\tb=2'", "'a=1,b=2'"),
-            ("a=1,\u{a0}b=2", "'a=1,\u{a0}b=2'", "'a=1,b=2'"),
-        ] {
-            let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(
-                error.to_string(),
-                format!("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")
-            );
-            assert_eq!(error.hint(), format!("for one value, write -f {one}; for several pairs, write {several}"));
-            let advised = shlex::split(several).unwrap().remove(0);
-            assert!(pairs(advised.as_bytes()).is_ok(), "{advised}");
-        }
-    }
-
-    #[test]
-    fn commas_inside_json_are_rejected() {
-        for argument in [r#"cfg={"name":"anna","link":"http://h/?q=2"}"#, "a=[1,b=2]", r#"msg="one,two=3""#] {
-            let error = pairs(argument.as_bytes()).unwrap_err();
-            assert_eq!(
-                error.hint(),
-                format!(
-                    "for one value, write -f '{argument}'; for several pairs, use one -f per \
-                 pair"
-                )
-            );
-        }
-    }
-
-    #[test]
-    fn unambiguous_commas_and_equals_signs_are_accepted() {
-        for (argument, expected) in [
-            ("name=x,url=http://h/?a=1", &[("name", "x"), ("url", "http://h/?a=1")][..]),
-            ("k1=aGVsbG8=,k2=d29ybGQ=", &[("k1", "aGVsbG8="), ("k2", "d29ybGQ=")]),
-            ("k1=aGVsbA==,k2=1", &[("k1", "aGVsbA=="), ("k2", "1")]),
-            (r"url=http://h/?a\=1,b=2", &[("url", "http://h/?a=1"), ("b", "2")]),
-            (r"a=1,\x20b=2", &[("a", "1"), (" b", "2")]),
-            (" a=1 ,b= 2", &[(" a", "1 "), ("b", " 2")]),
-            (r"path=C:\\temp\\new", &[("path", r"C:\temp\new")]),
-            (r"path=\\\\host\\share,drive=C:", &[("path", r"\\host\share"), ("drive", "C:")]),
-            (r"tex=\\alpha", &[("tex", r"\alpha")]),
-            (r#"disk=5",json={"a":"b"}"#, &[("disk", "5\""), ("json", r#"{"a":"b"}"#)]),
-        ] {
-            let found = pairs(argument.as_bytes()).unwrap();
-            let found: Vec<_> = found.iter().map(|(key, value)| (text(key), text(value))).collect();
-            let found: Vec<_> = found.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-            assert_eq!(found, expected, "{argument}");
-        }
-    }
-
-    #[test]
     fn syntax_errors_quote_the_invalid_item() {
         for (argument, message) in [
             ("", "expected a key, found an empty argument"),
@@ -370,17 +240,7 @@ mod tests {
 
         #[test]
         fn any_pairs_can_be_written(expected in vec((vec(any::<u8>(), 1..20), any::<Vec<u8>>()), 1..5)) {
-            // Escape the first byte of a key, which may be a space. Also escape quotes and brackets, which could match
-            // across pairs.
-            let written = |bytes: &[u8]| {
-                if bytes.iter().any(|byte| b"\"{}[]".contains(byte)) {
-                    bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
-                } else {
-                    written(bytes)
-                }
-            };
-            let key = |key: &[u8]| [format!("\\x{:02x}", key[0]).as_bytes(), &written(&key[1..])].concat();
-            let pieces = expected.iter().map(|(name, value)| [key(name), written(value)].join(&b'='));
+            let pieces = expected.iter().map(|(key, value)| [written(key), written(value)].join(&b'='));
             prop_assert_eq!(pairs(&pieces.collect::<Vec<_>>().join(&b',')).unwrap(), expected);
         }
 

@@ -32,6 +32,10 @@ fn a_comma_that_looks_like_part_of_a_value_is_refused() {
         "call=f(a,b=1)",
         "image=data:image/png;base64,aGk=",
         "secrets=YQ,Yg==",
+        "url=http://h/?a=1,b=2",
+        "addr=1 Main St,\u{a0}apt=2",
+        r#"cfg={"name":"anna","link":"http://h/?q=2"}"#,
+        r#"text="one,two=3""#,
     ] {
         let error = user.run(&format!("kvcli set '{pair}'"), 2);
         assert!(error.contains("for one value, write -f") && error.contains("for separate keys"), "{error}");
@@ -57,6 +61,7 @@ fn ordinary_lists_are_silent() {
         "app/url=http://x,app/name=y",
         "name=x,user:1=y,app/b=",
         "user=ada,password=x",
+        r#"disk=5",json={"a":"b"}"#,
         "k1=aGVsbA==,k2=d29ybGQ=",
         "first name=Ada,last name=King",
         r"url=http://h/?a\=1,b=2",

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::user::User;
 
 fn check_ranges(user: &User) {
-    user.ok(r"kvcli set --escapes 'a=1,b/1=1,b/2=1,c\,d=1,e\x0d\\=1,\xff=1' && kvcli set -k '' --value 1 && kvcli --db 3 set x=1,y=1,z=1");
+    user.ok(r"kvcli set --escapes 'a=1,b/1=1,b/2=1,c\,d=1,e\x0d\\=1,\xff=1' -k '' --value 1 && kvcli --db 3 set x=1,y=1,z=1");
 
     for (arguments, keys) in [
         ("--limit 3", "\na\nb/1\n"),

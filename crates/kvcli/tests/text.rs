@@ -110,7 +110,8 @@ fn binary_input_is_stored_unchanged() {
     let (_, _, stderr) = shell(&server, path, "kvcli delete --keys-from keys");
     assert!(stderr.starts_with("deleted 0, missing 1\nhint: ") && stderr.contains("--keys-from - -0"), "{stderr}");
 
-    let exact = r"kvcli list -0 --escapes '\xef' | kvcli get --keys-from - -0; kvcli get --escapes '\xef\xbb\xbfa,a' > pairs; cat pairs";
+    let exact = r"kvcli list -0 --escapes '\xef' | kvcli get --keys-from - -0
+        kvcli get --escapes '\xef\xbb\xbfa,a' > pairs; cat pairs";
     assert_eq!(printed(&server, path, exact), "marked\\xef\\xbb\\xbfa\tmarked\na\tplain\n");
     assert_eq!(
         printed(&server, path, "kvcli delete --all --yes -q; kvcli set --from pairs --format tsv; kvcli get a"),

@@ -130,8 +130,9 @@ pub(crate) struct Remove {
 /// Remove and print members of a list, sorted set or set
 ///
 /// The command takes the first element of a list, the member of a sorted set with the lowest score, or a random member
-/// of a set. One element of a list or a set is printed as `kvcli get` prints a value, so a pipe gets its exact bytes. The
-/// output of a sorted set, or for a higher --count, is like that of `kvcli members`. If the key does not exist, the exit code is 1.
+/// of a set. One element of a list or a set is printed as `kvcli get` prints a value, so a pipe gets its exact bytes.
+/// The output of a sorted set, or for a higher --count, is like that of `kvcli members`. If the key does not exist, the
+/// exit code is 1.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -6,9 +6,9 @@ use clap::Args;
 
 /// Run a Redis command
 ///
-/// The command travels over HTTP. Everything after its name is sent literally, so put kvcli's options before it, as with
-/// redis-cli. An argument that looks like an option is rejected, unless -- precedes the name. Commands that need a connection, such as
-/// MULTI, are not available, and blocking commands return at once.
+/// The command travels over HTTP. Everything after its name is sent literally, so put kvcli's options before it, as
+/// with redis-cli. An argument that looks like an option is rejected, unless -- precedes the name. Commands that need a
+/// connection, such as MULTI, are not available, and blocking commands return at once.
 ///
 /// In a pipe, a single string is printed unmodified, with a newline unless you pass -o raw. An array has one line for
 /// each element, with the escapes of -o tsv. If the reply is null, the exit code is 1.

@@ -1,7 +1,6 @@
 //! Recognizes commas that separate two keys or pairs, but were probably meant as part of one key or value.
 //!
-//! [`syntax`] rejects the plainest cases. The rules here also match some intended lists, so `--yes` overrules them.
-//! They apply to the text as it was typed, and the messages omit values, which may be secrets.
+//! The rules apply to the text as it was typed, and the messages omit values, which may be secrets.
 
 use super::{name, shell_quote};
 use crate::syntax::{self, SyntaxError};
@@ -28,7 +27,14 @@ pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, Synta
         let is_option = next_key.starts_with(b"-") && !key.starts_with(b"-");
         let is_base64_padding = *next_value == b"=" || next_value.is_empty() && value.ends_with(b"=");
 
+        // Text from a web page can have a no-break space.
+        let follows_space = String::from_utf8_lossy(next_key).starts_with(char::is_whitespace);
+        let has_assignment =
+            syntax::unescaped(value, b'=').is_some_and(|at| value[at..].iter().any(|byte| *byte != b'='));
+
         introduces(RARE_IN_KEYS)
+            || follows_space
+            || has_assignment
             || is_address(value) && (introduces(ADDRESS_PUNCTUATION) || is_connection_option)
             || is_option
             || is_base64_padding
@@ -89,10 +95,10 @@ fn is_number(text: &[u8]) -> bool {
     text.iter().any(u8::is_ascii_digit) && text.iter().all(|byte| byte.is_ascii_digit() || b".-".contains(byte))
 }
 
-/// Returns whether the text has an unclosed bracket, or starts with an unclosed single quote.
+/// Returns whether the text has an unclosed bracket or double quote, or starts with an unclosed single quote.
 fn is_unclosed(text: &[u8]) -> bool {
     let count = |set: &[u8]| text.iter().filter(|byte| set.contains(byte)).count();
-    count(b"([{") > count(b")]}") || text.starts_with(b"'") && count(b"'") == 1
+    count(b"([{") > count(b")]}") || count(b"\"") % 2 == 1 || text.starts_with(b"'") && count(b"'") == 1
 }
 
 #[cfg(test)]

@@ -133,10 +133,12 @@ pub(crate) struct NewToken {
     /// The name of the token, which identifies the client in the log
     pub(crate) name: String,
     /// Allow reading keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
-    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS, value_parser = prefix)]
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS)]
     pub(crate) read: Vec<String>,
     /// Allow reading and writing keys that begin with PREFIX, or all keys if PREFIX is omitted. Repeatable
-    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS, value_parser = prefix)]
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = ALL_KEYS)]
     pub(crate) write: Vec<String>,
 
     /// Restrict --read and --write to these databases, such as 1,2 [default: all]
