@@ -145,6 +145,11 @@ editorTest("a second press never resolves a conflict, and a discarded draft can 
     await page.keyboard.press("Enter");
     await submit(page, "Cancel");
 
+    await clickInRow(page, "name", "Edit");
+    await button(page, "Restore my draft").click();
+    assert.equal(await field(page, "Value").inputValue(), "mine");
+    await submit(page, "Cancel");
+
     await button(page, "Delete").press("Enter");
     await page.getByRole("dialog").waitFor();
     await page.keyboard.press("Enter");

@@ -113,13 +113,16 @@ export const withFields = (submit) => (/** @type {SubmitEvent} */ event) => {
   submit(Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))));
 };
 
+/** The fields of the last dialog that was closed with unsaved text. */
+let discarded = { id: "", fields: new FormData() };
+
 /**
  * A modal form. It closes when `onSubmit` succeeds, and otherwise shows the error and keeps the input. A dangerous one starts
- * with the focus on Cancel, unless a field has `autofocus`.
- * @param {{ title: string, submit?: string, isDangerous?: boolean, children: Children, onClose: () => void, onSubmit?: (fields:
- *   Record<string, any>) => Promise<unknown> }} props
+ * with the focus on Cancel, unless a field has `autofocus`. Cancelled text can be restored in a dialog with the same `subject`.
+ * @param {{ title: string, subject?: string, submit?: string, isDangerous?: boolean, children: Children, onClose: () => void,
+ *   onSubmit?: (fields: Record<string, any>) => Promise<unknown> }} props
  */
-export function Dialog({ title, submit, isDangerous, children, onSubmit, onClose }) {
+export function Dialog({ title, subject, submit, isDangerous, children, onSubmit, onClose }) {
   const dialog = /** @type {Ref<HTMLDialogElement>} */ (useRef(null));
   const action = useAction();
   useLayoutEffect(() => dialog.current?.showModal(), []);
@@ -132,14 +135,31 @@ export function Dialog({ title, submit, isDangerous, children, onSubmit, onClose
     field?.focus();
     onClose();
   };
+
+  const form = /** @type {Ref<HTMLFormElement>} */ (useRef(null));
+  const id = JSON.stringify([title, subject, location.hash]);
+  function cancel() {
+    const isEdited = [...(form.current?.querySelectorAll("textarea") ?? [])].some((text) => text.value !== text.defaultValue);
+    if (subject && isEdited) discarded = { id, fields: new FormData(form.current ?? undefined) };
+    close();
+  }
+  function restore() {
+    for (const field of /** @type {NodeListOf<HTMLInputElement>} */ (form.current?.querySelectorAll("[name]") ?? [])) {
+      if (field.type === "checkbox") field.checked = discarded.fields.has(field.name);
+      else field.value = String(discarded.fields.get(field.name) ?? "");
+    }
+  }
+
   return html`
-    <dialog ref=${dialog} aria-label=${title} onCancel=${close}>
-      <form autocomplete="off" onSubmit=${withFields((fields) => action.run(async () => onSubmit?.(fields).then(close)))}>
+    <dialog ref=${dialog} aria-label=${title} onCancel=${cancel}>
+      <form ref=${form} autocomplete="off"
+        onSubmit=${withFields((fields) => action.run(async () => onSubmit?.(fields).then(close)))}>
         <h2>${title}</h2>
         ${children}
         <${Outcome} action=${action} />
         <div class="bar end">
-          <button type="button" autofocus=${isDangerous} onClick=${close}>${submit ? "Cancel" : "Close"}</button>
+          ${discarded.id === id && html`<button type="button" onClick=${restore}>Restore my draft</button>`}
+          <button type="button" autofocus=${isDangerous} onClick=${cancel}>${submit ? "Cancel" : "Close"}</button>
           ${submit && html`<button class=${isDangerous ? "primary danger" : "primary"}>${submit}</button>`}
         </div>
       </form>

@@ -57,7 +57,7 @@ export function Export({ access, stats }) {
       const hasLibraries = (await file.slice(0, 100).text()).includes('"libraries":{');
       return `Exported ${plural(keys, "key")}${hasLibraries ? " and the function libraries" : ""} (${size(file.size)}).`;
     }
-    const argument = prefix.length ? ` -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
+    const argument = prefix.length ? ` --escapes -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
     setCommand(`kvcli --url ${SERVER_URL} export --db ${db} -f kvd-export.ndjson${argument}`);
     return `The export is larger than ${size(EXPORT_BYTES_MAX)}. Run this command instead:`;
   }

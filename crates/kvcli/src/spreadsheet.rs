@@ -24,7 +24,21 @@ pub(crate) fn is_heading(key: &str, value: &str) -> bool {
     if value.is_empty() {
         return key.contains(' ') || key == "sep=" || is_capitalized && key.contains(char::is_lowercase);
     }
-    is_header(&[key, value]) || (is_capitalized || is_one_of(&KEY_NAMES, key)) && is_one_of(&VALUE_NAMES, value)
+    let is_key_name = is_one_of(&KEY_NAMES, key) || is_capitalized && value.starts_with(char::is_uppercase);
+    is_header(&[key, value]) || is_key_name && is_one_of(&VALUE_NAMES, value)
+}
+
+/// Returns the index of a title or a header among the first rows of a file that `get` cannot have written.
+pub(crate) fn find_heading(rows: &[[&str; 2]]) -> Option<usize> {
+    let [first @ [key, value], rest @ ..] = rows else { return None };
+    let is_capitalized = |row: &[&str; 2]| row.iter().all(|cell| cell.starts_with(char::is_uppercase));
+    let stands_out = is_capitalized(first) && key.contains(char::is_lowercase) && !rest.iter().any(is_capitalized);
+    if !rest.is_empty() && (stands_out || value.trim().is_empty() || is_heading(key, value)) {
+        return Some(0);
+    }
+
+    let is_below_title = rest.first().is_some_and(|[key, value]| !value.is_empty() && is_heading(key, value));
+    is_below_title.then_some(1)
 }
 
 /// Returns the text of a cell that is in quotes, with each quote inside it doubled.

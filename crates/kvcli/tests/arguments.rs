@@ -24,6 +24,7 @@ fn a_comma_that_looks_like_part_of_a_value_is_refused() {
     for pair in [
         MONGODB,
         "redis=localhost:6379,password=x",
+        "redis=cache.local,password=x",
         "url=redis://a:1,b:2/db=3",
         "brokers=a:9092,b:9092/acks=1",
         "language=en-US,en;q=0.9",
@@ -33,9 +34,10 @@ fn a_comma_that_looks_like_part_of_a_value_is_refused() {
         "image=data:image/png;base64,aGk=",
         "secrets=YQ,Yg==",
         "url=http://h/?a=1,b=2",
+        "url=http://h/?a,b=2",
         "addr=1 Main St,\u{a0}apt=2",
         r#"cfg={"name":"anna","link":"http://h/?q=2"}"#,
-        r#"text="one,two=3""#,
+        r#"text=say "one,two=3""#,
     ] {
         let error = user.run(&format!("kvcli set '{pair}'"), 2);
         assert!(error.contains("for one value, write -f") && error.contains("for separate keys"), "{error}");
@@ -60,7 +62,7 @@ fn ordinary_lists_are_silent() {
         "a=http://x/,b=http://y/?q=1",
         "app/url=http://x,app/name=y",
         "name=x,user:1=y,app/b=",
-        "user=ada,password=x",
+        "user=ada,db/host=db.local,password=x",
         r#"disk=5",json={"a":"b"}"#,
         "k1=aGVsbA==,k2=d29ybGQ=",
         "first name=Ada,last name=King",
@@ -77,7 +79,7 @@ fn ordinary_lists_are_silent() {
 fn a_comma_that_looks_like_part_of_a_key_is_refused_with_both_readings() {
     let (_server, user) = start();
 
-    for key in ["geo:51.5,7", "King, Ada", "page:http://h/?tags=a,b", "cn=ada,dc=example", "f(a,b)"] {
+    for key in ["geo:51.5,7", "51.5,7", "King, Ada", "page:http://h/?tags=a,b", "cn=ada,dc=example", "f(a,b)"] {
         let (first, second) = key.split_once(',').unwrap();
         user.ok(&format!("kvcli set -k '{key}' --value 1 -k '{first}' --value 2 -k '{second}' --value 3"));
 
@@ -143,6 +145,7 @@ fn no_empty_argument_selects_or_grants_everything() {
         ("kvcli expire --prefix '' 1s --yes", "--all"),
         ("kvcli persist --prefix '' --yes", "--all"),
         ("kvcli copy --prefix '' new/", "--all"),
+        ("kvcli copy --prefix a '' --force", "-k ''"),
         ("kvcli get --prefix ''", "--all"),
         ("kvcli watch '' -- true", "--all"),
         ("kvcli list -0 ''", "omit the prefix"),
@@ -162,6 +165,17 @@ fn no_empty_argument_selects_or_grants_everything() {
 
     user.ok("kvcli expire --all 1h --yes && kvcli persist --all --yes && kvcli copy --all new/");
     assert_eq!(user.ok("kvcli get --all && kvcli ttl new/a"), "a\t1\nnew/a\t1\nnone\n");
+}
+
+#[test]
+fn a_pattern_among_the_keys_of_a_deletion_is_refused() {
+    let (_server, user) = start();
+    user.ok("kvcli set m=1");
+
+    for line in ["kvcli delete 'user:*,m'", "kvcli delete m 'user:*:x'", "echo 'delete m,user:*' | kvcli txn"] {
+        assert!(user.run(line, 2).contains("looks like a pattern"), "{line}");
+    }
+    assert_eq!(user.ok("kvcli delete m -k 'user:*'"), "deleted 1, missing 1\n");
 }
 
 #[test]

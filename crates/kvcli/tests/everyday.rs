@@ -233,9 +233,7 @@ fn first_guesses_work_or_get_a_hint_that_does() {
     }
 
     user.ok("kvcli set user/1=a");
-    for (line, code) in [("delete -k 'user/*'", 0), ("delete -k 'user/*' --require", 1), ("get 'user/*'", 1)] {
-        assert!(user.fails(&format!("kvcli {line}"), code).ends_with("--prefix user/\n"), "{line}");
-    }
+    assert!(user.fails("kvcli get 'user/*'", 1).ends_with("--prefix user/\n"));
     assert_eq!(user.fails("kvcli set 'user/*=b' && kvcli delete -k 'user/*'", 0), "deleted 1, missing 0\n");
 }
 

@@ -78,6 +78,7 @@ fn a_diff_compares_members_and_files() {
     assert!(user.run("cat all.ndjson all.ndjson | kvcli diff a/ -f -", 8).contains("follows the final record"));
     assert!(user.run("kvcli diff a/ -f all.cbor", 2).contains("CBOR"));
     assert!(user.run("kvcli diff -f all.ndjson --db all", 2).contains("--db N"));
+    assert!(user.run("kvcli set --db 4 k=1 && kvcli export | kvcli diff -f -", 2).contains("--db N"));
 }
 
 #[test]

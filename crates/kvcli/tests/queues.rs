@@ -29,7 +29,7 @@ fn a_job_is_awaited_moved_and_acknowledged() {
 
     user.ok("kvcli pop jobs --count 2 --to active --to-front");
     assert_eq!(user.ok(r"kvcli remove active --once --value 'a\n'"), "1\n");
-    assert!(user.ok("kvcli remove active --once unknown").contains("--value-file"));
+    assert!(user.run("kvcli remove active --once unknown", 1).contains("--value-file"));
     assert_eq!(user.ok("kvcli members active -o raw"), "b\na\\n\n");
 
     for (line, message) in [

@@ -21,26 +21,25 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
     let (_server, user) = start();
     user.ok("kvcli backup create saved");
 
-    // The code 0 applies unless the prefix ends with `*`.
-    for (command, code) in [
-        ("get --prefix P", 1),
-        ("list P", 0),
-        ("delete --prefix P --yes", 0),
-        ("delete --prefix P --dry-run", 0),
-        ("expire --prefix P 1h", 1),
-        ("persist --prefix P", 1),
-        ("copy --prefix P new/", 1),
-        ("export P", 1),
-        ("export P -f out", 1),
-        ("export P --format env", 1),
-        ("export P --format resp", 1),
-        ("top --largest P", 0),
-        ("top --prefixes P --json", 0),
-        ("backup restore saved --prefix P", 1),
+    for command in [
+        "get --prefix P",
+        "list P",
+        "delete --prefix P --yes",
+        "delete --prefix P --dry-run",
+        "expire --prefix P 1h",
+        "persist --prefix P",
+        "copy --prefix P new/",
+        "export P",
+        "export P -f out",
+        "export P --format env",
+        "export P --format resp",
+        "top --largest P",
+        "top --prefixes P --json",
+        "backup restore saved --prefix P",
     ] {
-        for pattern in ["'user:*'", "'user:?'", "'*:1'"] {
+        for pattern in ["'user:*'", "'*:1'"] {
             let line = format!("kvcli {}", command.replace('P', pattern));
-            let message = user.run(&line, if pattern.ends_with("*'") { 1 } else { code });
+            let message = user.run(&line, 1);
             assert!(message.contains("not a pattern"), "{line}: {message}");
         }
     }
@@ -50,22 +49,11 @@ fn every_command_explains_a_pattern_in_place_of_a_prefix() {
 fn every_command_explains_a_pattern_in_place_of_a_key() {
     let (_server, user) = start();
 
-    for command in [
-        "get K",
-        "get 7 K",
-        "exists K",
-        "head K",
-        "ttl K",
-        "expire K 1h",
-        "members K",
-        "rename K b",
-        "rm -k K --require",
-    ] {
+    for command in ["get K", "get 7 K", "exists K", "head K", "ttl K", "expire K 1h", "members K", "rename K b"] {
         let message = user.run(&format!("kvcli {}", command.replace('K', "'user:*'")), 1);
         assert!(message.contains("--prefix user:"), "{command}: {message}");
         assert_eq!(user.ok(&format!("{} | sort", suggestion(&message))), "user:1\nuser:2\n");
     }
-    assert_eq!(user.ok(suggestion(&user.ok("kvcli delete 7 '*:1'"))), "user:1\n");
 }
 
 #[test]
@@ -175,7 +163,7 @@ fn the_tip_for_renaming_a_prefix_keeps_nested_keys() {
 
     let tip = user.run("kvcli rename --prefix app/ ''", 2);
     assert!(tip.contains("is empty or starts with the other") && tip.contains("temporary prefix"), "{tip}");
-    for (from, to) in [("app/", "moving/"), ("moving/", "''")] {
+    for (from, to) in [("app/", "moving/"), ("moving/", "-k ''")] {
         for command in tip.split('`').skip(1).step_by(2) {
             user.ok(&command.replace("NEW_PREFIX", to).replace("PREFIX", from));
         }

@@ -55,9 +55,11 @@ fn headers_are_read_and_titles_are_rejected() {
         ("t.tsv", "My settings\t\na\t1\n", HEADING),
         ("t.tsv", "settings\t\r\na\t1\r\n", HEADING),
         ("t.tsv --format tsv", "key\tvalue\na\t1\n", HEADING),
-        ("t.tsv --no-header", "key\tvalue\na\t1\n", Ok("a\t1\nkey\tvalue\n")),
+        ("t.tsv --no-header", "key\tvalue\na\t1\n", Ok("a\t1\n\\x6bey\tvalue\n")),
         ("t.tsv", "DEBUG\t\na\t1\n", Ok("DEBUG\t\na\t1\n")),
         ("t.csv", "settings,\na,1\n", HEADING),
+        ("t.csv", "Schlüssel;Wert\na;1\n", HEADING),
+        ("t.csv", "Prod settings,Jan 2027\n,\nName,Value\na,1\n", HEADING),
         ("t.csv", "Settings\na,1\n", Err("remove any title")),
         ("t.csv", "#exported,today\na,1\n", HEADING),
         ("t.csv", "sep=;\nname;value\na;1\n", HEADING),
@@ -107,11 +109,12 @@ fn properties_are_read_as_java_reads_them() {
     let server = Server::start();
 
     for (text, expected) in [
-        ("a=1\nb : 2\n  c 3\nd\ne = = 5\nf=#fff", Ok("a\t1\nb\t2\nc\t3\nd\t\ne\t= 5\nf\t#fff\n")),
+        ("a=1\nb : 2\n  c:3\nd=\ne = = 5\nf=#fff", Ok("a\t1\nb\t2\nc\t3\nd\t\ne\t= 5\nf\t#fff\n")),
         ("! one\\\na=1,\\\r\n   #2,\\\r\n\r\nb=\\\\\rc=3\\", Ok("a\t1,#2,\nb\t\\\\\nc\t3\n")),
         (r"a\ b\:c\=d=\ http\://x\t\n", Ok("a b:c=d\t http://x\\t\\n\n")),
         ("a=\\u00e9\\ud83d\\\n\\uDE00", Ok("a\té😀\n")),
-        ("[section]\nkvd_export=1", Ok("[section]\t\nkvd_export\t1\n")),
+        ("kvd_export=1", Ok("kvd_export\t1\n")),
+        ("[section]\na=1", Err("t.properties:1: expected NAME=VALUE")),
         ("a=1\nb=x\\users", Err("t.properties:2: expected four hexadecimal digits")),
         ("a=1\nb=\\ud83d", Err("t.properties:2: found half of a surrogate pair")),
     ] {
@@ -197,6 +200,10 @@ fn the_output_of_get_loads_from_a_pipe_and_from_a_file() {
         ("[1]", &long),
         ("a", "kvd_export"),
         ("kvd_export", "1"),
+        ("value", "key"),
+        ("Key", "Value"),
+        ("q x", ""),
+        ("V=\"x", "1"),
         ("\"q\"", "\"a, b\""),
         ("p", "Q:\nwhat"),
     ] {

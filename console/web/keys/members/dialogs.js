@@ -125,12 +125,12 @@ function useChange({ place, type, row, onChange }) {
 
 /** @param {Props} props */
 export function EditDialog(props) {
-  const { type, onClose } = props;
+  const { type, row, onClose } = props;
   const { original, notice, change } = useChange(props);
   const save = async (/** @type {Fields} */ fields) => change(pairsOf(type, fields, original)[0], fields);
   return html`
     <${Dialog} title="Edit ${NOUNS[type].one}" submit=${notice ? "Overwrite with mine" : "Save"} isDangerous=${Boolean(notice)}
-      onSubmit=${save} onClose=${onClose}>
+      subject=${type === "list" ? `#${row.rank}` : `:${escapeKey(original.name)}`} onSubmit=${save} onClose=${onClose}>
       <${MemberFields} type=${type} original=${original} />
       ${original.expiresAtMs > 0 && html`<p class="quiet">To remove the field's expiry, enter <code>none</code>.</p>`}
       ${notice}

@@ -122,7 +122,7 @@ pub(crate) struct Remove {
     #[command(flatten)]
     pub(crate) words: MemberWords,
 
-    /// Remove only the first element of a list that has the value
+    /// Remove only the first element of a list that has the value, and exit with 1 if there is none
     #[arg(long)]
     pub(crate) once: bool,
 }

@@ -13,7 +13,7 @@ const ADDRESS_PUNCTUATION: &[u8] = b":/@#%";
 
 /// The options that follow the address in the connection strings of Redis clients for .NET.
 const CONNECTION_OPTIONS: &str = "abortConnect allowAdmin asyncTimeout channelPrefix connectRetry connectTimeout \
-    defaultDatabase keepAlive password serviceName ssl sslHost syncTimeout user";
+    defaultDatabase keepAlive password serviceName ssl sslHost syncTimeout";
 
 /// Returns a doubt if a pair in a list such as `a=1,b=2` looks like the rest of the preceding value.
 pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, SyntaxError> {
@@ -35,7 +35,10 @@ pub(super) fn doubt_about_pairs(argument: &[u8]) -> Result<Option<String>, Synta
         introduces(RARE_IN_KEYS)
             || follows_space
             || has_assignment
-            || is_address(value) && (introduces(ADDRESS_PUNCTUATION) || is_connection_option)
+            || is_address(value) && introduces(ADDRESS_PUNCTUATION)
+            || is_connection_option
+                && (is_address(value) || is_host(value) && !key.to_ascii_lowercase().ends_with(b"host"))
+            || is_url(value) && value.contains(&b'?') && !value.contains(&b'=')
             || is_option
             || is_base64_padding
             || value.starts_with(b"data:")
@@ -57,7 +60,8 @@ pub(super) fn doubt_about_keys(argument: &[u8]) -> Result<Option<String>, Syntax
     let keys = syntax::pieces(argument)?;
 
     let doubtful = keys.array_windows().find(|[key, next]| {
-        let continues_numbers = key.last().is_some_and(u8::is_ascii_digit) && key.contains(&b':') && is_number(next);
+        let continues_numbers =
+            key.last().is_some_and(u8::is_ascii_digit) && !key.iter().all(u8::is_ascii_digit) && is_number(next);
         let continues_address = is_url(key) && !is_url(next);
         let continues_attributes = key.contains(&b'=') && next.contains(&b'=') && key.first() != next.first();
 
@@ -89,6 +93,11 @@ fn is_url(text: &[u8]) -> bool {
 fn is_address(text: &[u8]) -> bool {
     let colon = text.iter().rposition(|byte| *byte == b':');
     is_url(text) || colon.is_some_and(|colon| is_number(&text[colon + 1..]))
+}
+
+fn is_host(text: &[u8]) -> bool {
+    let is_name = text.iter().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(byte));
+    text == b"localhost" || is_name && text.contains(&b'.')
 }
 
 fn is_number(text: &[u8]) -> bool {

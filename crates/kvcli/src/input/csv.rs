@@ -12,7 +12,7 @@ use super::key;
 use super::reader::Input;
 use crate::exit::Failure;
 use crate::flags::FileFormat;
-use crate::spreadsheet::{is_header, is_heading, is_one_of, unquote};
+use crate::spreadsheet::{find_heading, is_header, is_one_of, unquote};
 
 /// The meaning of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,15 +193,15 @@ fn layout(input: &Input, options: FileOptions) -> Result<Layout, Failure> {
     }
 }
 
-/// Rejects a first row that is probably not a pair. A spreadsheet saves a title as a row without a value.
+/// Rejects a title or a header that would be stored as a pair.
 fn reject_title(sample: &[Row], options: FileOptions) -> Result<(), Failure> {
-    let [Row { location, cells }, _, ..] = sample else { return Ok(()) };
     let is_commented = |row: &Row| is_comment(row.cells[0].as_bytes());
     // Keys such as `#ff0000` are not comments if all rows have them.
-    let has_comment = is_commented(&sample[0]) && !sample.iter().all(is_commented);
+    let has_comment = sample.first().is_some_and(is_commented) && !sample.iter().all(is_commented);
 
-    let is_title = has_comment || is_empty(&cells[1]) || is_heading(cells[0].trim_matches('"'), &cells[1]);
-    if is_title && !options.no_header { Err(heading(location)) } else { Ok(()) }
+    let pairs: Vec<_> = sample.iter().map(|row| [0, 1].map(|column| row.cells[column].trim_matches('"'))).collect();
+    let title = has_comment.then_some(0).or_else(|| find_heading(&pairs)).filter(|_| !options.no_header);
+    title.map_or(Ok(()), |index| Err(heading(&sample[index].location)))
 }
 
 /// Maps the names in a header to columns.

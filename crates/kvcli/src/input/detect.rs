@@ -6,7 +6,7 @@ use kvd_types::text::lines;
 use minicbor::Decoder;
 use serde::de::IgnoredAny;
 
-use super::item::{FileOptions, STANDARD_INPUT, bad, format_by_name, is_comment};
+use super::item::{FileOptions, bad, format_by_name, is_comment};
 use crate::exit::Failure;
 use crate::flags::FileFormat;
 use crate::{dotenv, spreadsheet};
@@ -59,7 +59,7 @@ pub(super) fn format(file: &str, head: &[u8], no_header: bool) -> Result<FileFor
     let is_row = first.contains(&b'\t') && json_fields(first).is_none();
     let data = if is_row { first } else { data_lines(head).next().unwrap_or(first) };
 
-    let table = || if !no_header && has_tsv_header(file, first) { FileFormat::Csv } else { FileFormat::Tsv };
+    let table = || if !no_header && has_tsv_header(first) { FileFormat::Csv } else { FileFormat::Tsv };
     let is_object =
         head.trim_ascii_start().strip_prefix(b"{").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""));
     match format_by_name(file.as_bytes()) {
@@ -93,12 +93,10 @@ pub(super) fn format(file: &str, head: &[u8], no_header: bool) -> Result<FileFor
 }
 
 /// Returns whether the first line shows that a file with tabs comes from a spreadsheet.
-fn has_tsv_header(file: &str, line: &[u8]) -> bool {
+fn has_tsv_header(line: &[u8]) -> bool {
     let line = String::from_utf8_lossy(line);
     let cells: Vec<&str> = line.split('\t').collect();
-    // `get` prints the pair `key`, `value` into a pipe like any other.
-    let may_be_pair = file == STANDARD_INPUT && cells == ["key", "value"];
-    line == "sep=\t" || spreadsheet::is_header(&cells) && !may_be_pair
+    line == "sep=\t" || spreadsheet::is_header(&cells)
 }
 
 /// Whether the line is an assignment whose value is in quotes, which may close on a later line.

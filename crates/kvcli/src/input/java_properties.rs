@@ -29,6 +29,11 @@ pub(super) fn items(file: String, text: &str, is_explicit: bool, tally: &Tally) 
             ));
         }
 
+        if !is_explicit && !line.contains(SEPARATORS) {
+            return Err(error("expected NAME=VALUE, found a line without = or :")
+                .hint("remove a title or a section name, or use --format properties to store the line as Java does"));
+        }
+
         let (name, value) = split(&line);
         let replaced = pairs.insert(unescape(name).map_err(error)?, (number, unescape(value).map_err(error)?));
         tally.add_merged(usize::from(replaced.is_some()));

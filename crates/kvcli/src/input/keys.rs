@@ -33,6 +33,18 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
     Ok(keys)
 }
 
+/// Like [`keys`], but also doubts an argument that looks like a pattern, because deleting a missing key is no error.
+pub(crate) fn keys_to_delete(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
+    if let Some(word) = arguments.words.0.iter().find(|word| word.form == ArgKind::Keys && word.text.contains(&b'*')) {
+        files.doubts.push(format!(
+            "the * in `{}` is a part of a key, but looks like a pattern; for that key, use -k KEY; for all keys with a prefix, \
+             use --prefix without the *, or --all",
+            name(&word.text)
+        ));
+    }
+    keys(arguments, files)
+}
+
 /// Reads the keys of `--keys-from`, and adds a doubt if they are probably a listing in another form.
 fn of_file(path: &[u8], null: bool, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
     let format = files.notation.key_format;
@@ -41,7 +53,7 @@ fn of_file(path: &[u8], null: bool, files: &mut Files) -> Result<Vec<Key<'static
     }
 
     let (keys, is_doubtful) = if null {
-        let bytes = files.read(path)?;
+        let bytes = files.read_keys(path)?;
         (ended_by_nul(&bytes)?, bytes.ends_with(b"\n") && !bytes.contains(&0))
     } else {
         let text = files
@@ -87,19 +99,21 @@ pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
     }
 }
 
-/// Returns the source and the destination of `copy --prefix` or `copy --all`. The destination may be empty.
+/// Returns the source and the destination of `copy --prefix` or `copy --all`.
 pub(crate) fn two_prefixes(words: &[Word], is_all: bool) -> Result<[Key<'static>; 2], Failure> {
-    let literal =
-        |word: &Word| Word { form: if word.text.is_empty() { ArgKind::Key } else { word.form }, ..word.clone() };
-    let mut prefixes = of_words(&words.iter().map(literal).collect::<Vec<_>>())?;
+    if !is_all && words.first().is_some_and(|word| word.text.is_empty()) {
+        return Err(empty_prefix().hint("to copy every key, use `kvcli copy --all NEW_PREFIX`"));
+    }
+    if words.iter().any(|word| word.text.is_empty() && word.form == ArgKind::TwoKeys) {
+        return Err(empty_prefix().hint("to remove the prefix from the copies, write -k '' as the destination"));
+    }
+
+    let mut prefixes = of_words(words)?;
     if is_all {
         prefixes.insert(0, Key::empty());
     }
 
     match <[Key<'static>; 2]>::try_from(prefixes) {
-        Ok([from, _]) if from.is_empty() && !is_all => {
-            Err(empty_prefix().hint("to copy every key, use `kvcli copy --all NEW_PREFIX`"))
-        }
         Ok([from, to]) if from != to => Ok([from, to]),
         _ => Err(Failure::usage("expected two different prefixes")
             .hint("use `kvcli copy --prefix PREFIX NEW_PREFIX`, or `kvcli copy --all NEW_PREFIX`")),
@@ -167,7 +181,7 @@ fn of_words(words: &[Word]) -> Result<Vec<Key<'static>>, Failure> {
 
 /// Reads a file of keys that are written in `format`. An empty line is the empty key, as in the output of `list`.
 fn encoded(path: &[u8], format: KeyFormat, null: bool, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
-    let text = if null { files.read(path)? } else { files.text(path)?.into_bytes() };
+    let text = if null { files.read_keys(path)? } else { files.text(path)?.into_bytes() };
     let terminator = if null { b'\0' } else { b'\n' };
 
     let mut keys = Vec::new();

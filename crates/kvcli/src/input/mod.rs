@@ -43,14 +43,14 @@ use kvd_client::Key;
 pub(crate) use arguments::{Notation, prepare_arguments};
 pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{FileOptions, Record, Records, format_by_name};
-pub(crate) use keys::{ListRange, delimiter, keys, list, one_key, prefix, two_keys, two_prefixes};
+pub(crate) use keys::{ListRange, delimiter, keys, keys_to_delete, list, one_key, prefix, two_keys, two_prefixes};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment, prefix_expiry};
 pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
 pub(crate) use rdb::{TAKE_REDIS_SNAPSHOT, dumped_records, replicated_records};
-use reader::Input;
+use reader::{Input, RECORD_BYTES_MAX};
 pub(crate) use reader::{read_line, read_utf8, text_reader};
 pub(crate) use redis::{message, redis_command};
 pub(crate) use script::{Script, script};
@@ -106,9 +106,15 @@ impl Files {
 
     /// Reads an entire file as it is.
     fn read(&mut self, path: &[u8]) -> Result<Vec<u8>, Failure> {
-        let mut bytes = Vec::new();
-        let read = self.open(path)?.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", name(path)));
-        read.map_err(|error| Failure::new(Exit::BadFile, error))?;
+        read_all(self.open(path)?, path)
+    }
+
+    /// Reads a file of keys that end with NUL bytes.
+    fn read_keys(&mut self, path: &[u8]) -> Result<Vec<u8>, Failure> {
+        let bytes = read_all(self.open(path)?.take(RECORD_BYTES_MAX as u64), path)?;
+        if bytes.len() == RECORD_BYTES_MAX {
+            return Err(item::too_long(&name(path), "file", RECORD_BYTES_MAX));
+        }
         Ok(bytes)
     }
 
@@ -138,6 +144,13 @@ impl Files {
             .hint("use a file name instead of -")),
         }
     }
+}
+
+fn read_all(mut file: impl Read, path: &[u8]) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let read = file.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", name(path)));
+    read.map_err(|error| Failure::new(Exit::BadFile, error))?;
+    Ok(bytes)
 }
 
 /// Returns the name of a file for use in messages.

@@ -11,8 +11,8 @@ use kvd_client::{Command, Condition, Revision, Txn};
 use kvd_types::{Check, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
 use super::{
-    Files, LineSplitter, MemberIncrement, Notation, append, expiry, increment, key, key_format, keys, member_increment,
-    name, new_members, one_key, pairs_of, removed_members,
+    Files, LineSplitter, MemberIncrement, Notation, append, expiry, increment, key, key_format, keys, keys_to_delete,
+    member_increment, name, new_members, one_key, pairs_of, removed_members,
 };
 use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::{Exit, Failure};
@@ -254,7 +254,9 @@ fn commands(line: Line, files: &mut Files) -> Result<Vec<Command<'static>>, Fail
     let modify = |key, rule| vec![Command::Modify(Modify { key, rule, condition: Condition::Always })];
     Ok(match line {
         Line::Get(named) => keys(&named, files)?.into_iter().map(|key| Command::Get { key }).collect(),
-        Line::Delete(named) => keys(&named, files)?.into_iter().map(|key| Command::Delete(Delete::new(key))).collect(),
+        Line::Delete(named) => {
+            keys_to_delete(&named, files)?.into_iter().map(|key| Command::Delete(Delete::new(key))).collect()
+        }
         Line::Set(pairs) => pairs_of(&pairs, files)?.into_iter().map(Command::Set).collect(),
         Line::Incr(words) => {
             let (key, by) = increment(&words.words.0)?;

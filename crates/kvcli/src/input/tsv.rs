@@ -4,12 +4,12 @@
 use kvd_client::Set;
 use kvd_types::text::check_lines;
 
-use super::item::{FileOptions, Item, Items, STANDARD_INPUT, bad, heading, is_comment};
+use super::item::{FileOptions, Item, Items, bad, heading, is_comment};
 use super::key;
 use super::reader::Input;
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;
-use crate::spreadsheet::{is_header, is_heading, is_spreadsheet_cell};
+use crate::spreadsheet::{find_heading, is_header, is_heading, is_spreadsheet_cell};
 
 const BOTH_READINGS: &str = "use --format csv to read it as a spreadsheet does (quotes are removed, backslashes are kept), \
                              or --format tsv to read it as `kvcli get` prints it (quotes are kept, \\t and \\n are escapes)";
@@ -19,7 +19,7 @@ pub(super) fn items(input: Input, options: FileOptions) -> Result<Items, Failure
     check_lines(&input.head).map_err(|error| bad(&input.file, error))?;
     let is_explicit = options.format.is_some();
     if !options.no_header {
-        reject_headings(&input, is_explicit)?;
+        reject_headings(&input)?;
     }
 
     let of_line = move |(location, line): (String, String)| {
@@ -37,26 +37,22 @@ fn is_blank(line: &str) -> bool {
     line.trim_ascii().is_empty() && (line.ends_with('\r') || !line.contains(' ') || !line.contains('\t'))
 }
 
-/// Rejects a title or a header above the data. `get` never writes CRLF, and escapes such rows unless it writes to a pipe.
-fn reject_headings(input: &Input, is_explicit: bool) -> Result<(), Failure> {
+/// Rejects a title or a header above the data. `get` never writes CRLF, and escapes such rows.
+fn reject_headings(input: &Input) -> Result<(), Failure> {
     let head = String::from_utf8_lossy(&input.head);
     let rows: Vec<(usize, &str)> = (1..).zip(head.split('\n')).filter(|(_, line)| !is_blank(line)).collect();
 
-    for (index, (number, line)) in rows.iter().enumerate() {
-        let has_crlf = line.ends_with('\r');
-        let is_piped = input.file == STANDARD_INPUT && !has_crlf;
-        let cells: Vec<&str> = line.trim_end_matches('\r').split('\t').collect();
-        let is_suspect = match cells[..] {
-            [key, value, ..] if index == 0 && rows.len() > 1 && !(is_piped && is_explicit) => {
-                is_heading(key, value) || has_crlf && value.is_empty()
-            }
-            _ => !is_piped && is_header(&cells),
-        };
-        if is_suspect {
-            return Err(heading(&format!("{}:{number}", input.file)));
-        }
-    }
-    Ok(())
+    let cells: Vec<Vec<&str>> =
+        rows.iter().map(|(_, line)| line.trim_end_matches('\r').split('\t').collect()).collect();
+    let pairs: Vec<[&str; 2]> = cells.iter().map_while(|cells| cells.first_chunk().copied()).collect();
+
+    let title = match pairs[..] {
+        _ if rows.first().is_some_and(|(_, line)| line.ends_with('\r')) => find_heading(&pairs),
+        [[key, value], _, ..] => is_heading(key, value).then_some(0),
+        _ => None,
+    };
+    let found = title.or_else(|| cells.iter().position(|cells| is_header(cells)));
+    found.map_or(Ok(()), |index| Err(heading(&format!("{}:{}", input.file, rows[index].0))))
 }
 
 fn item(location: String, line: &str, is_explicit: bool) -> Result<Item, Failure> {
@@ -70,9 +66,10 @@ fn item(location: String, line: &str, is_explicit: bool) -> Result<Item, Failure
     }
 
     let decode = |cell: &str, is_key: bool| {
-        let has_two_readings = cell.contains('\\') || cell.starts_with('"');
+        let has_two_readings = cell.contains('\\') || cell.starts_with('"') || cell.trim_ascii() != cell;
         if !is_explicit && has_two_readings && (has_crlf || is_spreadsheet_cell(cell, is_key)) {
-            return Err(bad(&location, "the quotes or backslashes in this line have two readings").hint(BOTH_READINGS));
+            return Err(bad(&location, "the quotes, backslashes or outer spaces in this line have two readings")
+                .hint(BOTH_READINGS));
         }
         unescape(cell.as_bytes(), EscapeStyle::Tsv)
             .map_err(|error| bad(&location, error).hint("use --format csv to keep backslashes"))
@@ -101,7 +98,7 @@ mod tests {
             ("a\t1\n\nb 2\n", "f:3: expected one tab between the key and the value, found 0"),
             ("a\t1\tx\n", "f:1: expected one tab between the key and the value, found 2"),
             ("a\t1\nb\t\\,\n", "f:2: unknown escape \\,"),
-            ("a\tcd C:\\temp\n", "f:1: the quotes or backslashes"),
+            ("a\tcd C:\\temp\n", "f:1: the quotes, backslashes"),
         ] {
             let input = Input::new("f", text.as_bytes()).unwrap();
             let failure = items(input, FileOptions::default()).unwrap().find_map(Result::err).unwrap();

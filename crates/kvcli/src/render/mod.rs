@@ -47,7 +47,7 @@ pub(crate) use sizes::{SizeReport, SizeRow, Usage};
 pub(crate) use slow::{slow_table, slow_tsv};
 pub(crate) use top::{Activity, Frame};
 pub(crate) use units::{bytes, latency};
-pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv, preview};
+pub(crate) use values::{hexdump, is_text, pair_table, preview};
 
 use crate::exit::Failure;
 use crate::flags::{Format, Global};
@@ -109,6 +109,7 @@ pub(crate) struct Output {
     pub(crate) is_confirmed: bool,
     quiet: bool,
     has_noted_escapes: bool,
+    has_printed_pair: bool,
 }
 
 impl Output {
@@ -124,6 +125,7 @@ impl Output {
             is_confirmed: global.yes,
             quiet: global.quiet,
             has_noted_escapes: false,
+            has_printed_pair: false,
         }
     }
 
@@ -134,6 +136,12 @@ impl Output {
             print_diagnostic(format!("{message}\n"));
         }
         Ok(())
+    }
+
+    /// Prints a pair as a line of TSV.
+    pub(crate) fn pair(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        let is_first = !std::mem::replace(&mut self.has_printed_pair, true);
+        values::pair_tsv(&mut self.out, key, value, is_first)
     }
 
     /// Says, at most once, that the printed values differ from the stored ones.

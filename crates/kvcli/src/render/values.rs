@@ -5,11 +5,10 @@ use std::io::{self, Write};
 use bytesize::ByteSize;
 use comfy_table::{Cell, ContentArrangement, Row};
 use pretty_hex::{HexConfig, config_hex};
-use rustix::fs::FileType;
 
 use super::table;
 use crate::escape::{escape, escape_key};
-use crate::spreadsheet::{is_heading, is_spreadsheet_cell};
+use crate::spreadsheet::{is_header, is_heading, is_spreadsheet_cell};
 
 /// The maximum number of bytes shown in a hex dump.
 const DUMP_BYTES_MAX: usize = 256;
@@ -40,23 +39,21 @@ pub(crate) fn hexdump(out: &mut impl Write, value: &[u8]) -> io::Result<()> {
 }
 
 /// Writes a pair as one TSV line, which `set --from` and `import` can read back.
-pub(crate) fn pair_tsv(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
+pub(super) fn pair_tsv(out: &mut impl Write, key: &[u8], value: &[u8], is_first: bool) -> io::Result<()> {
     let mut key_cell = escape_key(key);
     let mut value_cell = escape(value);
 
-    // An escaped first byte shows that a cell does not come from a spreadsheet.
+    // An escaped first byte shows that a cell does not come from a spreadsheet or a .env file.
     let marked = |bytes: &[u8]| format!("\\x{:02x}{}", bytes[0], escape(&bytes[1..]));
-    if is_spreadsheet_cell(&key_cell, true) || is_heading(&key_cell, &value_cell) && writes_to_file() {
+    let starts_other_file =
+        is_first && (is_heading(&key_cell, &value_cell) || ["=\"", "='"].iter().any(|text| key_cell.contains(text)));
+    if starts_other_file || is_header(&[&key_cell, &value_cell]) || is_spreadsheet_cell(&key_cell, true) {
         key_cell = marked(key);
     }
     if is_spreadsheet_cell(&value_cell, false) {
         value_cell = marked(value);
     }
     writeln!(out, "{key_cell}\t{value_cell}")
-}
-
-fn writes_to_file() -> bool {
-    rustix::fs::fstat(io::stdout()).is_ok_and(|status| FileType::from_raw_mode(status.st_mode).is_file())
 }
 
 /// Writes pairs as a table with one line per pair, truncating long values.
@@ -114,7 +111,7 @@ mod tests {
 
     #[test]
     fn tsv_escapes_separators_and_binary_data() {
-        let line = shown(|out| pair_tsv(out, b"a\tb,c=d", b"x\ny\\z\xff"));
+        let line = shown(|out| pair_tsv(out, b"a\tb,c=d", b"x\ny\\z\xff", true));
         assert_eq!(line, "a\\tb,c=d\tx\\ny\\\\z\\xff\n");
     }
 

@@ -68,10 +68,12 @@ pub(super) fn acknowledge(
     };
 
     let changed = client.acknowledge(key, job)?;
-    if changed.count == 0 {
-        output.warn("the list has no such element; if it ends in a newline, which $(...) drops, use --value-file")?;
+    print_change(output, key, "removed", &changed)?;
+    if changed.count > 0 {
+        return Ok(Exit::Ok);
     }
-    print_change(output, key, "removed", &changed)
+    Err(Failure::new(Exit::Missing, anyhow::anyhow!("the list has no such element"))
+        .hint("if it ends in a newline, which $(...) drops, use --value-file"))
 }
 
 fn print_change(

@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use kvd_client::blocking::Client;
 use kvd_client::{Error, ExportOptions, Format};
+use kvd_types::Database;
 use serde_json::{Map, Value};
 
 use super::digest::{Scope, ValueDigest, hash_of};
@@ -54,7 +55,7 @@ pub(super) fn diff(
             let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
             let file = ImportFile::open(path, form, None, &Partial::new(true), files)?;
             output.check_input(files)?;
-            of_file(file, &prefix, database, output)?
+            of_file(file, &prefix, connection.selected_database(), output)?
         }
         None => of_prefix(&client, &other_prefix)?,
     };
@@ -165,7 +166,12 @@ fn of_prefix(client: &Client, prefix: &[u8]) -> Result<Items<'static>, Failure> 
 }
 
 /// Reads and sorts the keys of a file. If the file has several databases, only `database` counts.
-fn of_file(file: ImportFile, prefix: &[u8], database: u8, output: &mut Output) -> Result<Items<'static>, Failure> {
+fn of_file(
+    file: ImportFile,
+    prefix: &[u8],
+    database: Option<Database>,
+    output: &mut Output,
+) -> Result<Items<'static>, Failure> {
     let mut databases: BTreeMap<u8, BTreeMap<Vec<u8>, Content>> = BTreeMap::new();
     let mut bytes = 0;
     let name = file.name.clone();
@@ -185,12 +191,14 @@ fn of_file(file: ImportFile, prefix: &[u8], database: u8, output: &mut Output) -
     if !left_out.is_empty() {
         output.warn(format_args!("{name}: not compared: {left_out}"))?;
     }
-    if databases.len() > 1 {
-        output.note(format_args!("{name} has several databases; comparing database {database}"))?;
+    if databases.len() > 1 && database.is_none() {
+        output.doubt([format!(
+            "{name} has several databases, and only database 0 is compared; choose one with --db N"
+        )])?;
     }
 
     let only_database = if databases.len() == 1 { databases.pop_first().map(|(_, items)| items) } else { None };
-    let items = only_database.or_else(|| databases.remove(&database)).unwrap_or_default();
+    let items = only_database.or_else(|| databases.remove(&database.unwrap_or_default().number())).unwrap_or_default();
     let prefixed = items.keys().filter(|key| key.starts_with(prefix)).count();
     // A name can start with a prefix such as `app` by chance.
     let is_delimited = prefix.last().is_none_or(|last| !last.is_ascii_alphanumeric());

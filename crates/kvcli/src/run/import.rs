@@ -401,7 +401,10 @@ fn refused(import_error: ImportError, name: &str, parse_error: Option<Failure>, 
             };
             failure.hint(format!("{advice}after fixing the error, continue with --skip {done}"))
         }
-        None if is_unknown => failure.hint("run the import again; it is safe to repeat"),
+        None if is_unknown => failure.hint(
+            "run the import again; it is safe to repeat. With --mode insert, it then names any incomplete collection, which you \
+             must delete first",
+        ),
         None => failure,
     }
 }

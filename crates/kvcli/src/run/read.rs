@@ -119,7 +119,7 @@ pub(super) fn print_many(output: &mut Output, answer: &MultiGetAnswer<'_>) -> Re
         }
         View::Env => super::env::print(output, found().map(|(item, value)| (item.key.as_bytes(), &value[..])))?,
         View::Piped | View::Tsv => {
-            found().try_for_each(|(item, value)| render::pair_tsv(&mut output.out, item.key.as_bytes(), value))?;
+            found().try_for_each(|(item, value)| output.pair(item.key.as_bytes(), value))?;
         }
     }
     let missing: Vec<&Key<'_>> =
@@ -259,7 +259,7 @@ fn report_empty_listing(output: &mut Output, prefix: &[u8]) -> Result<Exit, Fail
     if let Some(command) = selection::listing_command(prefix) {
         output.note(format_args!("hint: `list` takes a prefix, not a pattern; use `{command}`"))?;
     }
-    Ok(selection::exit_without_keys(prefix))
+    Ok(if prefix.contains(&b'*') { Exit::Missing } else { Exit::Ok })
 }
 
 /// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest, and the cursor of

@@ -52,14 +52,10 @@ pub(super) fn pattern_advice(prefix: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Prints a hint if a prefix without keys looks like a pattern.
-pub(super) fn note_pattern(output: &mut Output, prefix: &[u8]) -> io::Result<()> {
-    pattern_advice(prefix).map_or(Ok(()), |advice| output.note(format_args!("hint: {advice}")))
-}
-
-/// Returns the exit code of a command for which a prefix without keys is no error, unless the prefix was meant as a pattern.
-pub(super) fn exit_without_keys(prefix: &[u8]) -> Exit {
-    if prefix.ends_with(b"*") { Exit::Missing } else { Exit::Ok }
+/// Returns the exit code for a prefix without keys, which is an error only if it looks like a pattern. The other wildcards are
+/// common in keys that contain URLs.
+pub(super) fn report_pattern(output: &mut Output, prefix: &[u8]) -> Result<Exit, Failure> {
+    if prefix.contains(&b'*') { report_matches(output, prefix, 0) } else { Ok(Exit::Ok) }
 }
 
 /// Returns the exit code for a prefix that has matched `count` keys, and explains an empty result.
@@ -111,7 +107,7 @@ pub(super) fn explain_missing<'k>(output: &mut Output, keys: impl IntoIterator<I
 }
 
 /// Returns a hint if the name of a missing key suggests that the user meant other keys.
-pub(super) fn missing_hint(key: &Key<'_>) -> Option<String> {
+fn missing_hint(key: &Key<'_>) -> Option<String> {
     let name = key.as_bytes();
     // The other wildcards are common in keys that contain URLs.
     if !name.contains(&b'*') {

@@ -183,12 +183,11 @@ impl<'s> Scan<'s> {
         let shows_database = self.client.selection == Some(Selection::All);
         let rows = ranking.into_rows();
         SizeReport { rows: &rows, total, grouped_below, shows_database }.write(output)?;
-        let exit = if rows.is_empty() { selection::exit_without_keys(self.prefix) } else { Exit::Ok };
+        if rows.is_empty() && selection::report_pattern(output, self.prefix)? != Exit::Ok {
+            return Ok(Exit::Missing);
+        }
         if !output.view.is_human_readable() {
-            if rows.is_empty() {
-                selection::note_pattern(output, self.prefix)?;
-            }
-            return Ok(exit);
+            return Ok(Exit::Ok);
         }
 
         let scope = match self.databases[..] {
@@ -204,7 +203,7 @@ impl<'s> Scan<'s> {
             }
             _ => summary,
         })?;
-        Ok(exit)
+        Ok(Exit::Ok)
     }
 }
 

@@ -14,7 +14,6 @@ use crate::exit::{Exit, Failure, exceeded_items_max};
 use crate::flags;
 use crate::input::{self, Files, Tally, shell_quote};
 use crate::render::{self, Output, View};
-use crate::words::{ArgKind, Word};
 
 /// Executes `set`. `tally` has the counts for the file of `--from`, if there is one.
 pub(super) fn set_pairs(
@@ -106,7 +105,7 @@ pub(super) fn dry_run(output: &mut Output, sets: Vec<Set<'static>>) -> Result<Ex
     match output.view {
         View::Human | View::Table => render::pair_table(&mut output.out, output.width, pairs())?,
         View::Piped | View::Tsv => {
-            pairs().try_for_each(|(key, value)| render::pair_tsv(&mut output.out, key, value))?;
+            pairs().try_for_each(|(key, value)| output.pair(key, value))?;
         }
         View::Env => super::env::print(output, pairs())?,
         View::Raw => pairs().try_for_each(|(_, value)| output.out.write_all(value))?,
@@ -129,8 +128,7 @@ pub(super) fn delete(
     arguments: &flags::Delete,
 ) -> Result<Exit, Failure> {
     if arguments.prefix.is_none() && !arguments.all {
-        let keys = input::keys(&arguments.keys, files)?;
-        files.doubts.extend(arguments.keys.words.0.iter().find_map(doubt_about_pattern));
+        let keys = input::keys_to_delete(&arguments.keys, files)?;
         output.check_input(files)?;
         if !arguments.dry_run {
             return delete_keys(&connect()?, output, keys, arguments.require);
@@ -148,18 +146,7 @@ pub(super) fn delete(
     }
 
     let exit = selection::dry_run_prefix(&connection, output, &prefix, None)?;
-    Ok(if exit == Exit::Ok { exit } else { selection::exit_without_keys(&prefix) })
-}
-
-/// Returns a doubt if a positional argument ends like a pattern. A missing key is no error, so the mistake would go unnoticed.
-fn doubt_about_pattern(word: &Word) -> Option<String> {
-    (word.form == ArgKind::Keys && word.text.ends_with(b"*")).then(|| {
-        format!(
-            "`{}` names one key, but looks like a pattern; for that key, use -k KEY; for all keys with a prefix, use --prefix \
-             without the *, or --all",
-            escape(&word.text)
-        )
-    })
+    Ok(if prefix.contains(&b'*') { exit } else { Exit::Ok })
 }
 
 fn delete_keys(
@@ -178,21 +165,10 @@ fn delete_keys(
         keys.retain(|key| distinct.insert(key.as_bytes().to_vec()));
     }
 
-    // The response does not say which keys were missing.
-    let hint = keys.iter().find_map(selection::missing_hint);
-    let answer = match client.delete_many(keys.into_iter().map(Delete::new).collect(), require) {
-        Err(error) if Exit::of(&error) == Exit::Missing => return Err(Failure { hint, ..error.into() }),
-        answer => answer?,
-    };
-
+    let answer = client.delete_many(keys.into_iter().map(Delete::new).collect(), require)?;
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}, missing {}", answer.deleted, answer.missing))?,
-    }
-    if answer.missing > 0
-        && let Some(hint) = hint
-    {
-        output.note(format_args!("hint: {hint}"))?;
     }
     Ok(Exit::Ok)
 }
@@ -214,12 +190,7 @@ fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8]) ->
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}", answer.deleted))?,
     }
-    if answer.deleted > 0 {
-        return Ok(Exit::Ok);
-    }
-
-    selection::note_pattern(output, prefix)?;
-    Ok(selection::exit_without_keys(prefix))
+    if answer.deleted > 0 { Ok(Exit::Ok) } else { selection::report_pattern(output, prefix) }
 }
 
 /// Asks the user to confirm a deletion, unless `--yes` does. Fails if standard input is not a terminal.
