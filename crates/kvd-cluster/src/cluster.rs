@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::log::Log;
 use crate::net::peers::Peers;
 use crate::net::transfer::{Download, Uploads};
-use crate::protocol::control::{FORWARDING_LEVEL, OVERLAP_LEVEL, Peer};
+use crate::protocol::control::Peer;
 use crate::protocol::halt::Halt;
 use crate::protocol::types::Types;
 use crate::raft::applier::LogApplier;
@@ -127,16 +127,6 @@ impl Cluster {
     /// Returns the term of this member's current leadership, or `None` on a follower.
     pub fn leadership_term(&self) -> Option<u64> {
         self.applier.current_leadership().map(|leadership| leadership.term)
-    }
-
-    /// Returns whether all members understand the term in a forwarded request.
-    pub fn supports_forwarded_terms(&self) -> bool {
-        self.applier.level() >= FORWARDING_LEVEL
-    }
-
-    /// Returns whether all members understand a forwarded batch that contains transactions among its requests.
-    pub fn supports_batched_transactions(&self) -> bool {
-        self.applier.level() >= OVERLAP_LEVEL
     }
 
     /// Returns whether this partition is idle and healthy, so that it needs no Raft heartbeats.

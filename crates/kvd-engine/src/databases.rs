@@ -1,23 +1,17 @@
-//! Tracks which databases are in use, and whether databases other than 0, collections and deltas may be written.
-//! Maintenance, statistics and clears skip a database that was never written, so it costs nothing and does not appear on disk.
+//! Tracks which databases are in use. Maintenance, statistics and clears skip a database that was never written, so it costs
+//! nothing and does not appear on disk.
 
 // These are standard atomics even in model checker builds. The sequencer lock orders their accesses, so modeling them
 // would only add thread interleavings.
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
-use kvd_types::{Database, Error};
+use kvd_types::Database;
 
 /// The databases that this process has written or loaded. The set always contains database 0 and never shrinks.
 #[derive(Default)]
 pub(crate) struct InUse {
     /// One bit per database.
     bits: AtomicU16,
-    /// Whether some cluster member supports only database 0.
-    are_others_refused: AtomicBool,
-    /// Whether some cluster member supports only strings.
-    are_collections_refused: AtomicBool,
-    /// Whether some cluster member cannot apply deltas.
-    are_deltas_refused: AtomicBool,
 }
 
 impl InUse {
@@ -47,34 +41,5 @@ impl InUse {
     /// Returns the next database in use after `database`.
     pub(crate) fn after(&self, database: Database) -> Option<Database> {
         self.iter().find(|next| *next > database)
-    }
-
-    pub(crate) fn allow_others(&self, is_allowed: bool) {
-        self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
-    }
-
-    pub(crate) fn allow_collections(&self, is_allowed: bool) {
-        self.are_collections_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
-    }
-
-    pub(crate) fn allow_deltas(&self, is_allowed: bool) {
-        self.are_deltas_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
-    }
-
-    pub(crate) fn are_deltas_allowed(&self) -> bool {
-        !self.are_deltas_refused.load(Ordering::Relaxed) // Relaxed: the flag synchronizes no other data
-    }
-
-    /// Checks that a local commit may create a collection.
-    pub(crate) fn check_collections_allowed(&self) -> Result<(), Error> {
-        // Relaxed: the flag synchronizes no other data.
-        if self.are_collections_refused.load(Ordering::Relaxed) { Err(Error::CollectionsUnsupported) } else { Ok(()) }
-    }
-
-    /// Checks that a local commit may change `database`.
-    pub(crate) fn check_allowed(&self, database: Database) -> Result<(), Error> {
-        // Relaxed: the flag synchronizes no other data.
-        let is_refused = database != Database::ZERO && self.are_others_refused.load(Ordering::Relaxed);
-        if is_refused { Err(Error::OlderMember) } else { Ok(()) }
     }
 }

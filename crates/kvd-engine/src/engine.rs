@@ -238,16 +238,6 @@ impl Engine {
         }
     }
 
-    /// Allows or refuses the creation of collections. A cluster refuses them until all of its members support them.
-    pub fn allow_collections(&self, is_allowed: bool) {
-        self.0.in_use.allow_collections(is_allowed);
-    }
-
-    /// Allows or prevents the journaling of strings as deltas. A cluster prevents it until all of its members support deltas.
-    pub fn allow_deltas(&self, is_allowed: bool) {
-        self.0.in_use.allow_deltas(is_allowed);
-    }
-
     /// Returns the ID of this store.
     pub fn epoch(&self) -> Epoch {
         self.0.epoch

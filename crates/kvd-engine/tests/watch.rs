@@ -122,7 +122,9 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
                     if sets.iter().all(|set| set.key != key) {
                         let len = [0, 10, 300, 20_000][random.random_range(0..4)];
                         let ttl = [Ttl::None, Ttl::Ms(random.random_range(1..50))][random.random_range(0..2)];
-                        sets.push(Set { ttl, ..Set::new(key, vec![random.random::<u8>(); len]) });
+                        // The watchers rebuild the store from puts and deletes. A content type keeps a large string from being paged.
+                        let content_type = (len > 300).then(|| ContentType::new(b"text/plain").unwrap());
+                        sets.push(Set { ttl, content_type, ..Set::new(key, vec![random.random::<u8>(); len]) });
                     }
                 }
                 engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();
@@ -157,8 +159,6 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
 
 /// Runs `watch` on its own thread, concurrently with three random writers and a flusher.
 fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch) -> T + Send) -> T {
-    // The watchers rebuild the store from puts and deletes, so appends must journal whole strings.
-    engine.allow_collections(false);
     let stop = AtomicBool::new(false);
     let initial_watch = engine.watch(None).unwrap();
 

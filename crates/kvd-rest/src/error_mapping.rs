@@ -7,7 +7,7 @@ use super::code::{
     BUSY, CLOSED, CONFLICT, DISK_FULL, DUPLICATE_KEY, EMPTY_BATCH, FUTURE_REVISION, HISTORY_OFF, INVALID_OPERATION,
     JOURNAL_FAILED, MEMORY_FULL, NOT_A_NUMBER, NOT_AN_INTEGER, NOT_FOUND, NOT_IN_TRANSACTION, OPERATION_CONDITION,
     OUTCOME_UNKNOWN, OVERFLOW, PRECONDITION_FAILED, SCAN_IN_TRANSACTION, SNAPSHOT_TOO_OLD, STALE_CURSOR,
-    TOO_MANY_TRANSACTIONS, UNSUPPORTED, VERSION_DROPPED, WRONG_TYPE,
+    TOO_MANY_TRANSACTIONS, VERSION_DROPPED, WRONG_TYPE,
 };
 use super::problem::{ItemProblem, Problem};
 use super::response::ResponseBuilder;
@@ -82,7 +82,6 @@ impl ResponseBuilder {
             Error::NeverFits { .. } => Problem::never_fits(detail),
             Error::DiskFull { .. } => Problem::new(DISK_FULL, detail),
             Error::Shortage | Error::Deferred(_) => Problem::new(BUSY, detail),
-            Error::OlderMember | Error::CollectionsUnsupported => Problem::new(UNSUPPORTED, detail),
             Error::WrongType => Problem::new(WRONG_TYPE, detail).with_errors(self.only(command)),
             Error::Invalid(_) => Problem::new(INVALID_OPERATION, detail),
             Error::ReadOnly(_) => Problem::new(super::code::READ_ONLY, detail),

@@ -170,13 +170,6 @@ impl Problem {
         )
     }
 
-    /// Returns the 422 error for a cluster in which a node is too old to support cross-partition writes.
-    pub fn older_node() -> Problem {
-        let detail = "some nodes run a kvd version that does not support atomic cross-partition requests; nothing \
-             was changed. Upgrade and start all nodes, or remove the nodes that no longer exist";
-        Problem::new(CROSS_PARTITION, detail)
-    }
-
     /// Returns the 422 error for a list in a transaction that would scan all partitions.
     pub fn list_across_partitions() -> Problem {
         let detail = format!(

@@ -41,7 +41,6 @@ fn errors() -> Vec<(Error, u16, &'static str)> {
         (Error::NeverFits { needed: 11, most: 10 }, 507, "memory-full"),
         (Error::DiskFull { needed: 2 }, 507, "disk-full"),
         (Error::Shortage, 503, "busy"),
-        (Error::OlderMember, 400, "unsupported"),
         (Error::JournalFailed, 503, "journal-failed"),
         (Error::OutcomeUnknown, 503, "outcome-unknown"),
         (Error::Closed, 503, "closed"),

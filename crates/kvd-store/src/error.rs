@@ -44,8 +44,6 @@ pub enum StoreError {
     KeysLocked,
     /// A cross-partition write may or may not have been committed.
     DecisionUnknown,
-    /// A node runs a version without cross-partition requests.
-    OlderNode,
     /// A read-only transaction used these two keys, which are in different partitions.
     SecondPartition(Box<[(Key<'static>, u16); 2]>),
     /// A listing in a transaction spans partitions.

@@ -176,19 +176,11 @@ async fn replicate(store: &Store, member: &Member, change: &Arc<LibraryChange>) 
         let change = Arc::clone(change);
         let encoding = blocking::run(move |_| {
             let next = catalog.apply(&change)?;
-            Ok((replicated_text(next.as_ref().unwrap_or(&catalog)), next.is_some()))
+            Ok(replicated_text(next.as_ref().unwrap_or(&catalog)))
         });
-        let (text, is_different) = encoding.await?.map_err(LibraryError::Refused)?;
+        let text = encoding.await?.map_err(LibraryError::Refused)?;
 
         // A change without an effect is replicated too, so that no delayed proposal can win its comparison afterwards.
-        if !member.cluster().supports_libraries() {
-            if !is_different {
-                return Ok(());
-            }
-            let why = "libraries cannot be loaded until all members support them: upgrade the members, and try again";
-            return Err(StoreError::MembersUnchanged(why.to_owned()).into());
-        }
-
         // A later refusal does not resolve an unknown outcome.
         let proposed = member.change_entries(history.propose(id, &text)).await;
         if let Err(error) = proposed

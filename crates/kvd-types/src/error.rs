@@ -169,19 +169,6 @@ pub enum Error {
     /// The leader of a cluster is transferring its leadership, and makes no more commits. The command can run on the next leader.
     #[error("the cluster's leader is changing; nothing was changed; try again")]
     NotLeader,
-    /// The write targets a database other than 0, and some cluster member may support only database 0.
-    #[error(
-        "databases 1 to 15 accept writes only once every member of the cluster runs a version that supports them; \
-         nothing was changed. Upgrade and start all members, or remove members that no longer exist"
-    )]
-    OlderMember,
-    /// The write needs a collection, and some cluster member may not support collections.
-    #[error(
-        "hashes, sets, lists, sorted sets and streams can be written only once every member of the cluster runs a \
-         version that supports them; nothing was changed. Upgrade and start all members, or remove members that no \
-         longer exist"
-    )]
-    CollectionsUnsupported,
     /// The key has a value of another type than the command needs.
     #[error("the key holds a value of another type than this operation needs; nothing was changed")]
     WrongType,
@@ -280,7 +267,6 @@ impl Error {
             Error::MemoryFull { .. } | Error::NeverFits { .. } => "memory-full",
             Error::DiskFull { .. } => "disk-full",
             Error::Shortage | Error::Deferred(_) => "busy",
-            Error::OlderMember | Error::CollectionsUnsupported => "unsupported",
             Error::WrongType => "wrong-type",
             Error::ReadOnly(_) => "read-only",
             Error::Invalid(_) => "invalid-operation",

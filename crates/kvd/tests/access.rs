@@ -13,7 +13,7 @@ fn client(server: &Server) -> Client {
     Client::new(kvd_client::Client::builder(&server.url()).build().unwrap()).unwrap()
 }
 
-/// Retries `attempt` while the members elect a leader or agree on their feature level.
+/// Retries `attempt` while the members elect a leader.
 fn eventually<T>(attempt: impl Fn() -> Result<T, Error>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {

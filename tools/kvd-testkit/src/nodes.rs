@@ -70,7 +70,6 @@ impl Nodes {
 
         let servers = vec![Server::prepared(launch.clone(), init)];
         let mut started = Nodes { launch, servers, addresses: vec![address] };
-        started.wait_for_feature_level(1 + usize::from(partitions.unwrap_or(0)));
 
         for _ in 1..nodes {
             started.add();
@@ -79,13 +78,6 @@ impl Nodes {
             started.settle();
         }
         started
-    }
-
-    /// Waits until the first node's Raft groups have committed their feature level. Until then, a group refuses collections
-    /// and databases, although the node is ready.
-    fn wait_for_feature_level(&self, groups: usize) {
-        let count_commits = || self.servers[0].log().matches("all members support a new feature level").count();
-        self.until_health(0, |_| count_commits() >= groups);
     }
 
     /// Adds a node, without waiting for replicas to move to it.

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::health::TRANSIENT;
 use crate::net::peers::Kind;
-use crate::protocol::control::{CHECKPOINTS_LEVEL, ControlEntry, Peer};
+use crate::protocol::control::{ControlEntry, Peer};
 use crate::protocol::wire::{Alarm, PeerRequest};
 use crate::runtime::ticks::next_tick;
 
@@ -164,7 +164,7 @@ impl Supervisor {
         let [first, later] = CHECKPOINT_TIMEOUTS.map(|count| count * cluster.election_timeout);
         match self.checkpoint.filter(|(scheduled_in, _)| *scheduled_in == leadership_id) {
             None => self.checkpoint = Some((leadership_id, Instant::now() + first)),
-            Some((_, due)) if Instant::now() >= due && cluster.applier.level() >= CHECKPOINTS_LEVEL => {
+            Some((_, due)) if Instant::now() >= due => {
                 let scan = Duration::from_secs(cluster.engine().snapshot_bytes() / SCAN_BYTES_PER_SECOND);
                 // The random part spreads out the checkpoints of a node's partitions.
                 let spread = (RandomState::new().hash_one(leadership_id) % 256) as u32;

@@ -6,8 +6,7 @@
 //! | `timer` | One timer for all heartbeats and election timeouts |
 //! | `quiescence` | One heartbeat for all idle partitions |
 //!
-//! The replicas also share the thread and the fsyncs of their logs (see `log::threads`). Everything that changes messages or
-//! files starts only when all nodes support [`SHARING_LEVEL`].
+//! The replicas also share the thread and the fsyncs of their logs (see `log::threads`).
 
 mod quiescence;
 mod timer;
@@ -33,7 +32,6 @@ use crate::log::SharedThread;
 use crate::net::link::{Incoming, Links};
 use crate::net::rpc;
 use crate::operations::requests::no_replica;
-use crate::protocol::control::SHARING_LEVEL;
 use crate::raft::config::Settings;
 use crate::runtime::load::Load;
 use crate::runtime::ticks::next_tick;
@@ -89,7 +87,7 @@ impl Host {
     ) -> BoxFuture<'_, io::Result<Arc<Cluster>>> {
         Box::pin(async move {
             let level_max = self.nodes.applier.levels.subscribe();
-            let transport = Arc::new(ReplicaTransport::new(&self.pool, partition, level_max.clone()));
+            let transport = Arc::new(ReplicaTransport::new(&self.pool, partition));
             let hosted = Hosted {
                 partition,
                 logs: &self.logs,
@@ -105,15 +103,10 @@ impl Host {
         })
     }
 
-    /// Creates the shared journal in `disk` as soon as all nodes support it. Any earlier shared journal must have been replayed.
+    /// Creates the shared journal in `disk`, in the background. Any earlier shared journal must have been replayed.
     pub fn share_journal(self: &Arc<Self>, disk: Arc<dyn Disk>, file_bytes: u64) {
         let host = Arc::downgrade(self);
-        let mut levels = self.nodes.applier.levels.subscribe();
         let task = async move {
-            if levels.wait_for(|level| *level >= SHARING_LEVEL).await.is_err() {
-                return;
-            }
-
             let mut logged = None;
             loop {
                 // This blocks the task, so that `stop` waits for it and no file is written afterwards.
@@ -134,11 +127,6 @@ impl Host {
         };
 
         locked(&self.tasks).spawn_on(task, &self.runtime);
-    }
-
-    /// Returns whether all nodes understand the requests that batch the work of several partitions.
-    pub fn is_sharing(&self) -> bool {
-        *self.nodes.applier.levels.borrow() >= SHARING_LEVEL
     }
 
     fn replica(&self, partition: u16) -> Option<Arc<Cluster>> {

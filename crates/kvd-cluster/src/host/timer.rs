@@ -53,10 +53,9 @@ pub(super) async fn run(host: Weak<Host>) {
             .collect();
 
         let mut outgoing = Outgoing::default();
-        let may_quiesce = host.is_sharing();
         timer.drive(None, &host.nodes);
         for (partition, replica) in replicas {
-            if may_quiesce && quiescence::add_if_idle(partition, &replica, &mut outgoing) {
+            if quiescence::add_if_idle(partition, &replica, &mut outgoing) {
                 timer.leased.remove(&Some(partition));
             } else {
                 timer.drive(Some(partition), &replica);

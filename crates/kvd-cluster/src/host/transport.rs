@@ -1,7 +1,7 @@
 //! Carries the Raft messages of all partitions over three connections to each other node. Messages that are ready at the same
 //! time share a packet.
 //!
-//! The rules of [`PeerPool`] still apply. Each group has a bounded number of requests of each kind in flight, which
+//! The rules of [`PeerPool`](crate::PeerPool) still apply. Each group has a bounded number of requests of each kind in flight, which
 //! arrive in order. A timeout closes neither the connection nor the attempt to open it.
 
 use std::collections::BTreeMap;
@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvd_journal::GatherBuffer;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use super::locked;
 use crate::net::link::{Links, Purpose};
-use crate::net::peer_pool::{BACKOFF, LATE_MAX, PeerPool};
+use crate::net::peer_pool::{BACKOFF, LATE_MAX};
 use crate::net::peers::{Kind, ResponseFuture, Transport};
 use crate::net::rpc::{Flush, RpcConnection};
-use crate::protocol::control::{Peer, SHARING_LEVEL};
+use crate::protocol::control::Peer;
 
 /// Requests of this size use the connection for snapshots, so that they do not delay the entries of other partitions.
 /// Such a request goes alone, so that it cannot overtake the requests on the other connection, nor they it.
@@ -161,17 +161,12 @@ type Slots = Arc<Semaphore>;
 pub(super) struct ReplicaTransport {
     pool: Arc<NodePool>,
     partition: u16,
-    /// The feature level of the node group.
-    level: watch::Receiver<u32>,
-    /// The replica's own connections, which it uses until all nodes can share theirs.
-    private_pool: Mutex<Option<PeerPool>>,
     slots: Mutex<Vec<(Arc<str>, Kind, Slots)>>,
 }
 
 impl ReplicaTransport {
-    pub(super) fn new(pool: &Arc<NodePool>, partition: u16, level: watch::Receiver<u32>) -> ReplicaTransport {
-        let private_pool = Mutex::new(Some(PeerPool::new(pool.links.clone(), Some(partition))));
-        ReplicaTransport { pool: Arc::clone(pool), partition, level, private_pool, slots: Mutex::default() }
+    pub(super) fn new(pool: &Arc<NodePool>, partition: u16) -> ReplicaTransport {
+        ReplicaTransport { pool: Arc::clone(pool), partition, slots: Mutex::default() }
     }
 
     fn slots(&self, address: &str, kind: Kind) -> (Arc<str>, Slots) {
@@ -185,14 +180,7 @@ impl ReplicaTransport {
 }
 
 impl Transport for ReplicaTransport {
-    fn request(&self, to: u64, peer: &Peer, kind: Kind, mut request: GatherBuffer, within: Duration) -> ResponseFuture {
-        let mut private_pool = locked(&self.private_pool);
-        private_pool.take_if(|_| *self.level.borrow() >= SHARING_LEVEL);
-        if let Some(private_pool) = &*private_pool {
-            return private_pool.request(to, peer, kind, request, within);
-        }
-        drop(private_pool);
-
+    fn request(&self, _: u64, peer: &Peer, kind: Kind, mut request: GatherBuffer, within: Duration) -> ResponseFuture {
         let (address, slots) = self.slots(&peer.address, kind);
         let pool = Arc::clone(&self.pool);
         request.tail().extend(self.partition.to_le_bytes());
@@ -220,9 +208,6 @@ impl Transport for ReplicaTransport {
     }
 
     fn reconnect(&self, peer: &Peer) {
-        match &*locked(&self.private_pool) {
-            Some(private_pool) => private_pool.reconnect(peer),
-            None => drop(locked(&self.pool.nodes).remove(&peer.address)),
-        }
+        locked(&self.pool.nodes).remove(&peer.address);
     }
 }

@@ -49,7 +49,7 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
 
-/// The most Raft connections that are being opened to one member at a time. During an upgrade, 64 partitions need about 200.
+/// The most Raft connections that are being opened to one member at a time.
 const HANDSHAKES_MAX: usize = 32;
 
 /// The minimum interval between warnings about a wrong secret. Incoming and outgoing connections are limited
@@ -102,8 +102,7 @@ pub struct Client {
     /// The text with which a former leader can hand a Redis connection back. `None` if an older member sent this.
     #[n(3)]
     pub marker: Option<String>,
-    /// The sender's term. The client's writes must not start in a later one. `None` until all members
-    /// [support](crate::Cluster::supports_forwarded_terms) it.
+    /// The sender's term. The client's writes must not start in a later one.
     #[n(4)]
     pub term: Option<u64>,
 }

@@ -10,9 +10,7 @@ use kvd_journal::{
 };
 use kvd_types::{Epoch, Partitions, Revision};
 
-use crate::protocol::control::{
-    COLLECTIONS_LEVEL, ClusterMetadata, HardState, LIBRARIES_LEVEL, LogPosition, Members, Peer, WireVote, to_bytes,
-};
+use crate::protocol::control::{ClusterMetadata, HardState, LEVEL_MIN, LogPosition, Members, Peer, WireVote, to_bytes};
 use crate::protocol::entry::from_log;
 use crate::protocol::layout::Layout;
 use crate::protocol::libraries::LibraryHistory;
@@ -38,7 +36,6 @@ pub fn bootstrap_with_entries(
     let mut metadata = ClusterMetadata { entries: settings, ..ClusterMetadata::default() };
     if let Some(text) = libraries {
         metadata.entries.extend(LibraryHistory::default().propose(0, text));
-        metadata.level = LIBRARIES_LEVEL;
     }
     bootstrap_with(metadata, disk, config, options, peer, now_ms)
 }
@@ -73,13 +70,8 @@ fn bootstrap_with(
     // The first member has the lowest ID. Later members use the index of the log entry that admits them.
     let metadata = ClusterMetadata { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), ..metadata };
     let revision = engine.last().0.max(1);
-    // The store may already have collections and databases other than 0, so enable the feature levels now instead of
-    // waiting for agreement.
-    let metadata = ClusterMetadata {
-        members_at: Some(LogPosition { term: 0, index: revision }),
-        level: metadata.level.max(COLLECTIONS_LEVEL),
-        ..metadata
-    };
+    let metadata =
+        ClusterMetadata { members_at: Some(LogPosition { term: 0, index: revision }), level: LEVEL_MIN, ..metadata };
 
     engine.make_first_snapshot(&mut worker, metadata.to_bytes(), now_ms)?;
     drop(worker);

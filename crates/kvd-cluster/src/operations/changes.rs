@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::error::{ClusterError, refused};
 use crate::net::peers::Kind;
-use crate::protocol::control::{ControlEntry, ENTRIES_LEVEL};
+use crate::protocol::control::ControlEntry;
 use crate::protocol::layout::Layout;
 use crate::protocol::replicated::ReplicatedEntries;
 use crate::protocol::types::{Proposal, Types};
@@ -51,16 +51,6 @@ impl Cluster {
     }
 
     pub(crate) async fn commit_entries(&self, changes: ReplicatedEntries) -> Result<(), ClusterError> {
-        let mut others = self.members().into_iter().filter(|member| member.id != self.id());
-        if let Some(old) = others.find(|member| self.peers.is_below(member.id, ENTRIES_LEVEL)) {
-            let id = old.id;
-            let address = old.address;
-            let reason = format!(
-                "member {id} at {address} runs an older version that does not support replicated \
-                 tokens"
-            );
-            return Err(ClusterError::Members(reason));
-        }
         self.commit_control_entry(ControlEntry::ChangeEntries(changes)).await
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::cluster::Cluster;
-use crate::protocol::control::{ACCESS_LEVEL, LIBRARIES_LEVEL, RECORDS_LEVEL, Records};
+use crate::protocol::control::Records;
 
 /// A guard that prevents this member from starting a new leadership period. It ensures that work admitted under one
 /// leadership period cannot commit under another.
@@ -16,21 +16,6 @@ impl Cluster {
         let (_, metadata) = self.applier.metadata();
         (self.leadership_id()? == metadata.leadership_id)
             .then(|| (metadata.leadership_id, metadata.records.unwrap_or_default()))
-    }
-
-    /// Returns whether all members support marks.
-    pub fn supports_marks(&self) -> bool {
-        self.applier.level() >= RECORDS_LEVEL
-    }
-
-    /// Returns whether all members enforce the access mode.
-    pub fn supports_access_modes(&self) -> bool {
-        self.applier.level() >= ACCESS_LEVEL
-    }
-
-    /// Returns whether all members can run functions.
-    pub fn supports_libraries(&self) -> bool {
-        self.applier.level() >= LIBRARIES_LEVEL
     }
 
     /// Returns a guard for the leadership `leadership_id`, or `None` if that is not this member's current leadership.

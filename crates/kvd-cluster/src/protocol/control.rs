@@ -32,7 +32,7 @@ pub(crate) enum ControlEntry {
     /// Allocates an ID for a new member. The ID is the entry's index, so it is never reused.
     #[n(4)]
     AllocateId,
-    /// Changes replicated entries. Requires `ENTRIES_LEVEL` on all members.
+    /// Changes replicated entries.
     #[n(5)]
     ChangeEntries(#[n(0)] ReplicatedEntries),
     /// Raises the feature level that all current and future members must support. See `LEVEL`.
@@ -48,52 +48,20 @@ pub(crate) enum ControlEntry {
     /// Marks a node as leaving. Only written by the nodes of a partitioned cluster.
     #[n(9)]
     Leaves(#[n(0)] u64),
-    /// A batch whose commits carry marks, which update cross-partition records. Requires `RECORDS_LEVEL`.
+    /// A batch whose commits carry marks, which update cross-partition records.
     #[n(10)]
     MarkedBatch(#[n(0)] RaftBatch, #[n(1)] Vec<ByteVec>),
-    /// Every member computes a checksum of its store here. Needs `CHECKPOINTS_LEVEL`.
+    /// Every member computes a checksum of its store here.
     #[n(11)]
     Checkpoint,
 }
 
-/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints,
-/// 6 collections, 7 sharing between partitions, 8 access modes, 9 deltas, 10 terms in forwarded requests, 11 function
-/// libraries and 12 overlapping rounds. A level's new entry types are written only once all members support it, and older
-/// members cannot join from then on.
+/// The feature level that this version supports. A level's new entry types and messages are used only once all members support
+/// it, and members with a lower level cannot join from then on.
 pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 13 } else { 12 };
 
-/// The feature level that adds replicated entries. Tokens were their only kind at this level.
-pub(crate) const ENTRIES_LEVEL: u32 = 1;
-
-/// The feature level that adds writes to databases 1 to 15.
-pub(crate) const DATABASES_LEVEL: u32 = 3;
-
-/// The feature level that adds marks and cross-partition records.
-pub(crate) const RECORDS_LEVEL: u32 = 4;
-
-/// The feature level that adds checksum checkpoints.
-pub(crate) const CHECKPOINTS_LEVEL: u32 = 5;
-
-/// The feature level that adds collections, and with them patches in the log.
-pub(crate) const COLLECTIONS_LEVEL: u32 = 6;
-
-/// The feature level at which the partitions of a node share their connections, heartbeats and fsyncs.
-pub(crate) const SHARING_LEVEL: u32 = 7;
-
-/// The feature level that adds access modes.
-pub(crate) const ACCESS_LEVEL: u32 = 8;
-
-/// The feature level that adds deltas of strings to the log.
-pub(crate) const DELTAS_LEVEL: u32 = 9;
-
-/// The feature level at which forwarded requests carry their term, and a leader returns those that it has not executed.
-pub(crate) const FORWARDING_LEVEL: u32 = 10;
-
-/// The feature level that adds function libraries.
-pub(crate) const LIBRARIES_LEVEL: u32 = 11;
-
-/// The feature level at which rounds overlap, and a forwarded batch can contain several transactions.
-pub(crate) const OVERLAP_LEVEL: u32 = 12;
+/// The feature level that every member supports. A lower stored level counts as this one.
+pub(crate) const LEVEL_MIN: u32 = 12;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
@@ -177,7 +145,7 @@ pub(crate) struct ClusterMetadata {
     #[n(6)]
     #[cbor(default)]
     pub(crate) entries: ReplicatedEntries,
-    /// The committed feature level, which all members support.
+    /// The highest committed feature level. It can be below `LEVEL_MIN` in the data of an earlier release.
     #[n(7)]
     #[cbor(default)]
     pub(crate) level: u32,

@@ -36,8 +36,7 @@ use self::proposals::SealedGroup;
 use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
 use crate::protocol::control::{
-    COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, DELTAS_LEVEL, LeadershipStart, LogPosition,
-    Members, RaftBatch, apply_mark,
+    ClusterMetadata, ControlEntry, LEVEL_MIN, LeadershipStart, LogPosition, Members, RaftBatch, apply_mark,
 };
 use crate::protocol::divergence::check_opening;
 use crate::protocol::halt::Halt;
@@ -87,7 +86,7 @@ pub(crate) struct LogApplier {
     layout: watch::Sender<Option<Arc<Layout>>>,
     /// A copy of the replicated entries, which can be read while a slow entry holds the lock.
     pub(crate) entries: watch::Sender<ReplicatedEntries>,
-    /// The feature level that all members support.
+    /// The highest feature level in the applied entries.
     pub(crate) levels: watch::Sender<u32>,
     on_entries: OnEntries,
     /// Counts unfinished leader operations: each [`LeadershipGuard`](crate::LeadershipGuard) holds a clone.
@@ -124,12 +123,6 @@ struct LeaderState {
     proposed_ms: u64,
 }
 
-fn allow_features(engine: &Engine, level: u32) {
-    engine.allow_databases(level >= DATABASES_LEVEL);
-    engine.allow_collections(level >= COLLECTIONS_LEVEL);
-    engine.allow_deltas(level >= DELTAS_LEVEL);
-}
-
 impl LogApplier {
     pub(crate) fn new(
         engine: Engine,
@@ -141,7 +134,6 @@ impl LogApplier {
     ) -> LogApplier {
         on_entries(&metadata.entries);
         engine.set_read_only(access_mode_in(&metadata.entries));
-        allow_features(&engine, metadata.level);
         if let Some(opening) = metadata.opening {
             engine.begin_timeline(shared.revision, opening.random as u32);
         }
@@ -201,6 +193,11 @@ impl LogApplier {
 
     /// Returns the feature level that all members support.
     pub(crate) fn level(&self) -> u32 {
+        self.stored_level().max(LEVEL_MIN)
+    }
+
+    /// Returns the highest feature level in the applied entries.
+    pub(crate) fn stored_level(&self) -> u32 {
         *self.levels.borrow()
     }
 
@@ -261,7 +258,6 @@ impl LogApplier {
                 }
                 ControlEntry::Level(level) => {
                     state.metadata.level = state.metadata.level.max(level);
-                    allow_features(&self.engine, state.metadata.level);
                     self.levels.send_replace(state.metadata.level);
                     info!(parent: &self.span, level, "all members support a new feature level");
                     Outcome::Done

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::protocol::control::{ControlEntry, LEVEL};
+use crate::protocol::control::{ControlEntry, LEVEL, LEVEL_MIN};
 use crate::protocol::types::Proposal;
 use crate::raft::applier::LogApplier;
 use crate::raft::heartbeats::Heartbeats;
@@ -87,7 +87,10 @@ pub(crate) async fn agree(
         warned_about = older;
 
         let common_level = levels.of_all(members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
-        if leaderships.borrow_and_update().is_some() && common_level > agreed_level {
+        // Members of 0.6 restrict themselves to the stored level, so the leader commits the minimum without waiting for
+        // reports. From 0.8 on, it only has to exceed `agreed_level`.
+        let common_level = common_level.max(LEVEL_MIN);
+        if leaderships.borrow_and_update().is_some() && common_level > applier.stored_level() {
             for entry in level_entries(common_level) {
                 heartbeats.prepare_write().await;
                 if let Err(error) = raft.client_write(Proposal::new(entry.entry([]), None)).await {
@@ -119,67 +122,4 @@ fn level_entries(level: u32) -> [ControlEntry; 1] {
 fn level_entries(level: u32) -> Vec<ControlEntry> {
     let made_up = (level == LEVEL).then_some(ControlEntry::MadeUp);
     [ControlEntry::Level(level)].into_iter().chain(made_up).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use kvd_engine::{Config, Engine};
-    use kvd_journal::{LogEntry, SharedState};
-    use kvd_testkit::collections::random_edits;
-    use kvd_types::{Command, Condition, Database, Error, Key, Kind, Modify, Revision, Rule, Set};
-
-    use super::*;
-    use crate::protocol::control::{COLLECTIONS_LEVEL, ClusterMetadata, DATABASES_LEVEL, DELTAS_LEVEL};
-    use crate::protocol::entry::from_log;
-
-    fn applier_of(engine: &Engine) -> LogApplier {
-        let shared = SharedState { revision: Revision(0), note: ClusterMetadata::default().to_bytes() };
-        LogApplier::new(
-            engine.clone(),
-            Arc::default(),
-            Revision(0),
-            &shared,
-            ClusterMetadata::default(),
-            Box::new(|_| {}),
-        )
-    }
-
-    fn raise_level(applier: &LogApplier, level: u32) {
-        let entry = LogEntry { index: Revision(level.into()), term: 1, encoded: ControlEntry::Level(level).entry([]) };
-        applier.apply(&from_log(entry).unwrap()).unwrap();
-    }
-
-    #[test]
-    fn strings_are_replicated_whole_until_all_members_support_deltas() {
-        let engine = Engine::open(Config { journal: true, ..Config::default() });
-        let applier = applier_of(&engine);
-        let rule = Rule::Append { bytes: "x".into() };
-        let append = Command::Modify(Modify { key: Key::empty(), rule, condition: Condition::Always });
-        engine.execute(&mut engine.worker(), &Command::Set(Set::new(Key::empty(), vec![0; 1_000]))).unwrap();
-
-        for level in 1..=DELTAS_LEVEL {
-            raise_level(&applier, level);
-            engine.execute(&mut engine.worker(), &append).unwrap();
-
-            let effects = engine.seal().1.pop().unwrap().effects();
-            assert_eq!(effects[0].is_partial_string(), level == DELTAS_LEVEL, "level {level}");
-        }
-    }
-
-    #[test]
-    fn databases_and_collections_accept_writes_once_all_members_support_them() {
-        let engine = Engine::open(Config::default());
-        let applier = applier_of(&engine);
-        let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
-        let push = random_edits(Key::empty(), Kind::List, 1, 0);
-
-        for level in 1..=COLLECTIONS_LEVEL {
-            let refusal = (level <= DATABASES_LEVEL).then_some(Error::OlderMember);
-            assert_eq!(engine.execute(&mut engine.worker(), &set).err(), refusal);
-            assert_eq!(engine.execute(&mut engine.worker(), &push), Err(Error::CollectionsUnsupported));
-            raise_level(&applier, level);
-        }
-
-        engine.execute(&mut engine.worker(), &push).unwrap();
-    }
 }

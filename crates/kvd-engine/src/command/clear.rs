@@ -74,9 +74,6 @@ fn try_clear(store: &EngineState, worker: &mut Worker, databases: Databases) -> 
         if indexes.is_empty() {
             return Ok((seq.totals().1, 0));
         }
-        if !worker.is_applying {
-            indexes.iter().try_for_each(|index| store.in_use.check_allowed(index.database))?;
-        }
 
         let batch = if seq.queues() { batch.take() } else { None };
         let cleared = indexes.iter().map(|index| index.database).collect();

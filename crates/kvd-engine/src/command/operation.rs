@@ -169,10 +169,7 @@ pub(super) fn mutation(
         Outcome::Overwritten(value, ttl) => return string_outcome::overwritten(store, current, moment, value, ttl),
         Outcome::Range(offset, bytes) => return string_outcome::written(store, current, moment, offset, bytes),
         Outcome::Edited { collection, edits } => (collection, edits, current.alive, kept_expiry()),
-        Outcome::Created { collection, edits, ttl } => {
-            store.in_use.check_collections_allowed()?;
-            (collection, edits, None, moment.expiry(ttl, None))
-        }
+        Outcome::Created { collection, edits, ttl } => (collection, edits, None, moment.expiry(ttl, None)),
     };
 
     Ok(Mutation::Patch(Patch { adds_data, ..Patch::new(base, collection, edits.into(), expiry) }))

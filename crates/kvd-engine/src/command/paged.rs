@@ -35,37 +35,28 @@ pub(crate) struct Edited {
 impl<'w> PartialWrite<'w> {
     /// Returns the write that `rule` makes to a stored string without a content type, if pages are the better way to do it.
     #[inline]
-    pub(crate) fn of(store: &EngineState, rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
+    pub(crate) fn of(rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
         match rule {
-            Rule::Append { bytes } => PartialWrite::at(store, string, None, bytes),
-            Rule::SetRange { offset, bytes } => PartialWrite::at(store, string, Some(*offset), bytes),
+            Rule::Append { bytes } => PartialWrite::at(string, None, bytes),
+            Rule::SetRange { offset, bytes } => PartialWrite::at(string, Some(*offset), bytes),
             _ => None,
         }
     }
 
     /// Like [`of`](Self::of), for a write at `offset`, or else at the end.
     #[inline]
-    pub(crate) fn at(
-        store: &EngineState,
-        string: ValueRef<'w>,
-        offset: Option<usize>,
-        bytes: &'w [u8],
-    ) -> Option<PartialWrite<'w>> {
+    pub(crate) fn at(string: ValueRef<'w>, offset: Option<usize>, bytes: &'w [u8]) -> Option<PartialWrite<'w>> {
         let len = match string {
             ValueRef::Collection(pages) if pages.kind() == Kind::PagedString => pages.len(),
-            ValueRef::String(plain)
-                if plain.len() >= PAGED_BYTES_MIN && store.in_use.check_collections_allowed().is_ok() =>
-            {
-                plain.len()
-            }
+            ValueRef::String(plain) if plain.len() >= PAGED_BYTES_MIN => plain.len(),
             _ => return None,
         };
         Some(PartialWrite { string, len, offset: offset.unwrap_or(len), bytes })
     }
 
     #[inline]
-    pub(crate) fn of_record(store: &EngineState, rule: &'w Rule, record: Record<'w>) -> Option<PartialWrite<'w>> {
-        let write = PartialWrite::of(store, rule, record.value_ref())?;
+    pub(crate) fn of_record(rule: &'w Rule, record: Record<'w>) -> Option<PartialWrite<'w>> {
+        let write = PartialWrite::of(rule, record.value_ref())?;
         record.content_type_text().is_none().then_some(write)
     }
 
@@ -121,7 +112,7 @@ pub(crate) fn demand(
 
     let guard = worker.reader.pin();
     let newest = store.index_of(modify.key.database()).get(store.hash(&modify.key), Newest, &guard)?;
-    let write = PartialWrite::of_record(store, &modify.rule, newest.record)?;
+    let write = PartialWrite::of_record(&modify.rule, newest.record)?;
     let len = write.bytes.len();
     let end = write.end();
 

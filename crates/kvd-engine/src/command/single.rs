@@ -217,7 +217,7 @@ impl<'s> Evaluator<'s> {
         let alive = current.alive;
         condition::check_one(&modify.condition, alive, store.epoch)?;
 
-        let outcome = match alive.and_then(|version| PartialWrite::of_record(store, &modify.rule, version.record)) {
+        let outcome = match alive.and_then(|version| PartialWrite::of_record(&modify.rule, version.record)) {
             Some(partial) => match partial.apply(store)? {
                 Some(edited) => return Ok(Some(self.write_pages(edited, current, reply))),
                 None => Outcome::Unchanged,

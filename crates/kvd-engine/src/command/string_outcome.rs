@@ -57,7 +57,7 @@ pub(super) fn written(
     let Some(len) = stored.map_or(Some(0), |stored| stored.string_len()) else { return Err(Error::WrongType) };
     store.limits.check_value_bytes(len.max(range.end), len)?;
 
-    if let Some(partial) = stored.and_then(|stored| PartialWrite::at(store, stored, Some(offset), &bytes))
+    if let Some(partial) = stored.and_then(|stored| PartialWrite::at(stored, Some(offset), &bytes))
         && current.alive.is_some_and(|version| version.record.content_type_text().is_none())
     {
         let Edited { after, edits, .. } = partial.write(store)?;

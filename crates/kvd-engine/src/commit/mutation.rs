@@ -175,8 +175,7 @@ impl<'c> Mutation<'c> {
     #[inline]
     pub(crate) fn wakeups(&self, store: &EngineState, was_stream: bool) -> Vec<Wakeup> {
         let Mutation::Patch(patch) = self else { return store.blocked.wakeups(None, None, was_stream) };
-        // A node from before deltas queues its consumers without their group, so every write must then wake all readers.
-        let edits = patch.base.filter(|_| store.in_use.are_deltas_allowed()).map(|_| &*patch.edits);
+        let edits = patch.base.map(|_| &*patch.edits);
         store.blocked.wakeups(Some(&patch.collection), edits, was_stream)
     }
 

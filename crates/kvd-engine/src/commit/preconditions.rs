@@ -155,9 +155,6 @@ impl<'a> CommitPreconditions<'a> {
         }
 
         for part in delta.parts().filter(|part| part.database != Database::ZERO) {
-            if !self.is_applied {
-                self.store.in_use.check_allowed(part.database)?;
-            }
             self.store.in_use.add(part.database);
         }
         if self.has_durations {

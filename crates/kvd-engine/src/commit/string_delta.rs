@@ -87,7 +87,6 @@ impl StringDelta {
 /// range that has `changed`, the whole strings are compared.
 pub(crate) fn edits(store: &EngineState, old: &[u8], new: &[u8], changed: Option<Range<usize>>) -> Option<Bytes> {
     if old.len() < SHAREABLE_BYTES_MIN
-        || !store.in_use.are_deltas_allowed()
         || has_feed_on_disk(store) && !store.recent_strings.accepts(new.len(), &store.changes)
     {
         return None;

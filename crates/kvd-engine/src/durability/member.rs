@@ -100,12 +100,6 @@ impl Engine {
         self.parts().sequencer.refuses_commits()
     }
 
-    /// Sets whether this store's own commits may change databases 1 to 15, which is allowed by default. A rejected
-    /// commit fails with [`OlderMember`](kvd_types::Error::OlderMember).
-    pub fn allow_databases(&self, is_allowed: bool) {
-        self.parts().in_use.allow_others(is_allowed);
-    }
-
     /// Sets a lower bound for the history timestamps of this store's own commits. The expiry clock of an idle cluster
     /// does not advance, so the store's time alone would date a write too early.
     pub fn set_history_time(&self, wall_ms: u64) {

@@ -283,7 +283,7 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
         entry.content_type.is_none() && !matches!(keys.pending_write(&modify.key), Some(Write::Put { .. }))
     };
     if let Some(entry) = before.as_ref().filter(can_page)
-        && let Some(partial) = PartialWrite::of(store, &modify.rule, entry.value_ref())
+        && let Some(partial) = PartialWrite::of(&modify.rule, entry.value_ref())
     {
         let Some(Edited { before: pages, after, edits }) = partial.apply(store)? else {
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
@@ -468,13 +468,10 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
     } else if can_read_any_key {
         operands = operands.with_lookup(&mut lookup);
     }
-    let mut result = operation.run(&mut operands, &store.limits);
+    let result = operation.run(&mut operands, &store.limits);
     let unchanged = if is_taken { operands.take_back() } else { None };
 
     let outcomes: Vec<_> = operands.finish().collect();
-    if outcomes.iter().any(|(_, outcome)| matches!(outcome, Changed::Created { .. })) {
-        result = result.and_then(|answer| store.in_use.check_collections_allowed().map(|()| answer));
-    }
     if is_taken && (result.is_err() || outcomes.is_empty()) {
         restore_pending(keys, store, &operation.keys[0].key, unchanged);
     }

@@ -63,18 +63,16 @@ fn gets_in_a_transaction_count_against_the_size_of_its_answer() {
 }
 
 #[test]
-fn strings_stay_plain_with_a_content_type_or_an_older_member() {
-    for (content_type, is_allowed) in [(Some(ContentType::new(b"text/plain").unwrap()), true), (None, false)] {
-        let mut client = Client::new(journaled());
-        client.engine.allow_collections(is_allowed);
-        client
-            .execute(&Command::Set(Set { content_type: content_type.clone(), ..Set::new(key("s"), vec![0; 100_000]) }))
-            .unwrap();
-        client.execute(&append("x")).unwrap();
+fn strings_stay_plain_with_a_content_type() {
+    let content_type = Some(ContentType::new(b"text/plain").unwrap());
+    let mut client = Client::new(journaled());
+    client
+        .execute(&Command::Set(Set { content_type: content_type.clone(), ..Set::new(key("s"), vec![0; 100_000]) }))
+        .unwrap();
+    client.execute(&append("x")).unwrap();
 
-        assert!(client.engine.seal().1.iter().all(|batch| matches!(batch.effects()[..], [Effect::Put { .. }])));
-        assert_eq!(client.get("s").unwrap().content_type, content_type);
-    }
+    assert!(client.engine.seal().1.iter().all(|batch| matches!(batch.effects()[..], [Effect::Put { .. }])));
+    assert_eq!(client.get("s").unwrap().content_type, content_type);
 }
 
 #[test]

@@ -39,11 +39,6 @@ fn a_write_to_a_stream_wakes_only_clients_that_it_can_serve() {
         client.run(line);
         assert_eq!(take_woken(), woken, "{line}");
     }
-
-    // During a rolling upgrade, a client without a group can be a consumer on an older node.
-    client.engine.allow_deltas(false);
-    client.run("xgroup destroy s g");
-    assert_eq!(take_woken(), [0, 2, 3, 4]);
 }
 
 #[test]

@@ -48,10 +48,11 @@ fn grown() -> Command<'static> {
 /// Returns a store with 60 KiB under `k` and less than 60 KiB free.
 fn nearly_full() -> (Engine, Worker) {
     let engine = Engine::open(Config { memory_bytes_max: 120 << 10, ..Config::default() });
-    // Without pages, an append needs memory for a copy of the whole string.
-    engine.allow_collections(false);
+    // A string with a content type has no pages, so an append needs memory for a copy of the whole string.
+    let content_type = Some(ContentType::new(b"text/plain").unwrap());
+    let set = Set { content_type, ..Set::new(key("k"), vec![b'x'; 60 << 10]) };
     let mut worker = engine.worker();
-    engine.execute(&mut worker, &Command::Set(Set::new(key("k"), vec![b'x'; 60 << 10]))).unwrap();
+    engine.execute(&mut worker, &Command::Set(set)).unwrap();
     (engine, worker)
 }
 

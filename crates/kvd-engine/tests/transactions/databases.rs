@@ -170,15 +170,3 @@ fn eviction_spans_databases_and_spares_a_small_busy_one() {
     assert!(stats.totals.memory_bytes() <= MAX, "{stats:?}");
     assert!(stats.databases[1].keys < 80 && stats.databases[9].keys > 700, "{stats:?}");
 }
-
-#[test]
-fn commit_to_a_disallowed_database_has_no_effect() {
-    let engine = Engine::open(Config::default());
-    engine.allow_databases(false);
-    set(&engine, key(0, "k"), "v");
-    assert_eq!(run(&engine, transfer(0, 1)), Err(Error::OlderMember));
-    assert_eq!(run(&engine, Command::Set(Set::new(key(1, "k"), "v"))), Err(Error::OlderMember));
-    assert_eq!(get(&engine, key(1, "k")), None);
-    let cleared = run(&engine, Command::ClearDatabases(Databases::ALL));
-    assert_eq!(cleared, Ok(Reply::Cleared { revision: Revision(2), deleted: 1 }));
-}

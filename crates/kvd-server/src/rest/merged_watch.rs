@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvd_engine::Timelines;
 use kvd_rest::body::WatchLagged;
 use kvd_rest::watch::{WatchPosition, write_event, write_lagged_in, write_position};
-use kvd_store::{Guard, MergedWatch, Polled, STOPPING, StoreError};
+use kvd_store::{Guard, MergedWatch, Polled, STOPPING};
 use kvd_types::{Epoch, Revision};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -22,8 +22,6 @@ use crate::state::ServerState;
 
 /// How soon a client is sent its updated position after commits that did not match its filter.
 const PASSED_MAX: Duration = Duration::from_secs(1);
-
-const OLDER_NODE: &str = "the watch has ended: a node runs an older version; finish the upgrade and reconnect";
 
 const INTERNAL_ERROR: &str = "the watch has ended: an internal error occurred (see the server's log); reconnect to \
      resume";
@@ -95,7 +93,6 @@ pub(super) async fn run(
                 write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.event_id, &mut frame);
                 return writer.write(frame).await;
             }
-            Ok(Some(Ok((_, (Err(StoreError::OlderNode), _))))) => return comment(&watch, OLDER_NODE).await,
             // The partition has no leader. Retry it while the other partitions continue.
             Ok(Some(Ok((index, (Err(_), _))))) => poll(&watch, index, &mut polls),
             Ok(failed) => {

@@ -39,7 +39,6 @@ impl From<StoreError> for Problem {
             StoreError::OtherDatabase(bound, other) => Problem::other_database(bound, other),
             StoreError::KeysLocked => Problem::keys_held(),
             StoreError::DecisionUnknown => Problem::decision_unknown(),
-            StoreError::OlderNode => Problem::older_node(),
             StoreError::SecondPartition(keys) => Problem::cross_partition(*keys),
             StoreError::ListAcrossPartitions => Problem::list_across_partitions(),
             StoreError::ReadAcrossPartitions => Problem::read_across_partitions(),

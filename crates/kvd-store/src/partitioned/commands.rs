@@ -102,10 +102,6 @@ impl Partitioned {
         mut partitions: Range<u16>,
         change: Change,
     ) -> Result<(u64, Revisions), StoreError> {
-        if !self.node.supports_prepared_locks() {
-            return Err(StoreError::OlderNode);
-        }
-
         let deleting = self.with_partitions_locked(
             WirePrincipal::of(cx.principal),
             partitions.clone(),
@@ -131,10 +127,6 @@ impl Partitioned {
         id: TransactionId,
         command: &Command<'_>,
     ) -> Result<CrossResult<Result<Result<Reply, Error>, StoreError>>, StoreError> {
-        if !self.node.supports_prepared_locks() {
-            return Err(StoreError::OlderNode);
-        }
-
         let principal = cx.principal;
         let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), &|_| true);
         let call = async |partition: u16, id, order| {

@@ -84,6 +84,16 @@ pub enum Polled {
     Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
 }
 
+impl Polled {
+    /// Converts `Records` to `Events`.
+    fn into_events(self) -> Polled {
+        match self {
+            Polled::Records(events, position, timelines) => Polled::Events(events, position, timelines),
+            polled => polled,
+        }
+    }
+}
+
 impl Rpc for Newest {
     const KIND: Kind = Kind::Newest;
     type Response = RpcResult<u64>;
@@ -222,15 +232,6 @@ impl Commits {
 
     fn requested_timelines(&self, engine: &Engine) -> Option<Vec<(u64, u32)>> {
         self.timelines.map(|_| engine.timelines_from(Revision(self.after)).0)
-    }
-
-    /// Converts `Records` to `Events`. Fails if an older node has omitted the other databases.
-    fn checked(&self, polled: Polled) -> Result<Polled, StoreError> {
-        match polled {
-            Polled::Records(events, position, timelines) => Ok(Polled::Events(events, position, timelines)),
-            Polled::Events(..) if self.as_import.is_some() => Err(StoreError::OlderNode),
-            polled => Ok(polled),
-        }
     }
 
     fn filter(&self) -> Filter<'_> {
@@ -413,14 +414,14 @@ fn start_of(
 async fn poll_replicas(store: &Rc<Partitioned>, request: &Commits) -> Result<Polled, StoreError> {
     let (mut oldest, timelines) = match store.try_call(request.partition, request).await? {
         Polled::Gone(oldest, timelines) => (oldest, timelines),
-        events => return request.checked(events),
+        events => return Ok(events.into_events()),
     };
 
     let request = Commits { waits: false, ..request.clone() };
     for (_, polled) in store.call_all_nodes(&request, async |at| request.run(at).await).await {
         match polled {
             Polled::Gone(node_oldest, _) => oldest = oldest.min(node_oldest),
-            events => return request.checked(events),
+            events => return Ok(events.into_events()),
         }
     }
     Ok(Polled::Gone(oldest, timelines))

@@ -15,7 +15,6 @@ use minicbor::{Decode, Encode};
 use tokio::sync::oneshot::Receiver;
 
 use super::batcher::{Batcher, Batchers};
-use super::node::Node;
 use super::replica::Replica;
 use super::rpc::{Batch, Kind, Rpc, RpcTarget};
 use crate::replicated::handle::SharedConfirmation;
@@ -49,7 +48,6 @@ impl Batch for ReportTerms {
 
 /// The state that the confirmations of one worker thread share.
 pub(super) struct Confirmations {
-    pub(super) node: Arc<Node>,
     pub(super) batchers: Batchers<ReportTerms>,
     pub(super) count: Cell<u32>,
 }
@@ -112,11 +110,8 @@ impl RoleCache {
 
     /// Asks the fastest follower for its term. Returns `None` if no single follower can confirm a read.
     pub(super) fn request_report(&self, leadership: &Leadership) -> Option<Receiver<TermReport>> {
-        let Confirmations { node, count, .. } = &*self.confirmations;
+        let count = &self.confirmations.count;
         let fastest = leadership.partners.iter().min_by_key(|partner| partner.latency())?;
-        if !node.batches_reads() {
-            return None;
-        }
 
         if count.replace(count.get().wrapping_add(1)).is_multiple_of(PROBE_PERIOD) {
             for partner in &leadership.partners {

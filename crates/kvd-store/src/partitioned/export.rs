@@ -65,7 +65,7 @@ impl MergedExport {
             is_cbor: export.format == Format::Cbor,
             reads: store.node.reads_of(cx.reads, partitions.len())?,
             principal: Some(principal.clone()),
-            is_held: partitions.len() > 1 && store.node.supports_prepared_locks() && !cx.reads.is_local(),
+            is_held: partitions.len() > 1 && !cx.reads.is_local(),
         };
 
         let (revisions, databases, has_collections, open) = Default::default();

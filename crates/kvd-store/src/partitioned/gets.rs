@@ -167,7 +167,7 @@ impl Gets<'_> {
         };
 
         // Give up early if possible. GETs that were read before a later failure count twice in the statistics.
-        let may_forward = !self.0.node.config.cluster.redirect && self.0.node.batches_reads();
+        let may_forward = !self.0.node.config.cluster.redirect;
         if !may_forward && !groups().all(|group| is_here(group[0].0)) {
             return None;
         }

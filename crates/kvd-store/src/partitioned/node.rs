@@ -60,7 +60,6 @@ pub struct Node {
     pub(crate) bindings: Bindings,
     /// Set once the replicas are loaded and the node serves clients.
     is_serving: AtomicBool,
-    batches_reads: AtomicBool,
     pub links: Links,
     /// The Lamport clock that orders competing cross-partition transactions.
     pub(crate) lamport_clock: Arc<LamportClock>,
@@ -118,7 +117,6 @@ impl Node {
             bindings: Bindings::new(storage.buffers.clone(), config.memory.max),
             has_stepped: Notify::new(),
             is_serving: AtomicBool::new(false),
-            batches_reads: AtomicBool::new(false),
             links: member.links().clone(),
             runtime: member.runtime().clone(),
             calls: RpcPool::new(member.links().clone()),
@@ -271,19 +269,6 @@ impl Node {
 
     pub fn replicas(&self) -> Vec<Arc<Replica>> {
         (0..self.partitions.count()).filter_map(|partition| self.replica(partition)).collect()
-    }
-
-    /// Returns whether all nodes run a version that supports prepared locks for cross-partition requests.
-    pub(crate) fn supports_prepared_locks(&self) -> bool {
-        self.cluster.supports_marks()
-    }
-
-    /// Returns whether all nodes run a version that batches reads. This takes no lock once it has returned `true`.
-    #[inline]
-    pub(crate) fn batches_reads(&self) -> bool {
-        // Relaxed: the flag guards no other data.
-        self.batches_reads.load(Ordering::Relaxed)
-            || self.host.is_sharing() && !self.batches_reads.swap(true, Ordering::Relaxed) // Relaxed: as above
     }
 
     /// Returns the partitions that can contain keys with this prefix.

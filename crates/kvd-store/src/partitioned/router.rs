@@ -171,8 +171,7 @@ pub(crate) fn no_response(group: Group, failed: Failed) -> StoreError {
 impl Partitioned {
     pub fn new(worker: usize, node: &Arc<Node>, nodes: Replicated, auth: &Rc<AuthCache>) -> Partitioned {
         let pool = Rc::new(RpcPool::new(node.links.clone()));
-        let confirmations =
-            Confirmations { node: Arc::clone(node), batchers: Batchers::new(node, &pool), count: Cell::new(0) };
+        let confirmations = Confirmations { batchers: Batchers::new(node, &pool), count: Cell::new(0) };
         Partitioned {
             node: Arc::clone(node),
             nodes: Rc::new(nodes),
@@ -375,8 +374,7 @@ pub(crate) async fn send_rpc<W: Rpc>(
     let is_capped = matches!(rpc.repetition(), Repetition::Read | Repetition::IfNoMemory);
     let expected = if is_capped { Expected::new() } else { None };
     let mut claimed = 0;
-    let has_term = rpc.repetition().has_effects() && node.cluster.supports_forwarded_terms();
-    let mut term = has_term.then(|| known_term(node, group));
+    let mut term = rpc.repetition().has_effects().then(|| known_term(node, group));
 
     loop {
         let mut request = encode_request(group, term, rpc);

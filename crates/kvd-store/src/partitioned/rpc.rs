@@ -223,7 +223,7 @@ pub struct Header {
     #[n(1)]
     pub group: Group,
     /// The latest term of the group that the sender knows. The RPC must not start in a later one, because the sender may have
-    /// given up by then. Only an RPC with effects has a term, and only once all nodes understand it.
+    /// given up by then. Only an RPC with effects has a term.
     #[n(2)]
     pub term: Option<u64>,
 }

@@ -183,9 +183,6 @@ impl Bind {
 
         let Some((WireKey(key), partition)) = self.located_key.clone() else { return Ok(binding.parts.pop_first()) };
         if !binding.parts.contains_key(&partition) && binding.may_grow() {
-            if !binding.parts.is_empty() && !store.node.supports_prepared_locks() {
-                return Err(StoreError::OlderNode);
-            }
             let part_id = begin_at(store, &binding, partition).await?;
             let updated = bindings.used(name, Some(((key.clone(), partition), part_id)), limits);
             // Roll back the new subtransaction if a concurrent request has started another one or ended the

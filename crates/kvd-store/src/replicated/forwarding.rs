@@ -77,7 +77,7 @@ impl Member {
     }
 
     fn term_for_forwarding(&self) -> Option<u64> {
-        self.cluster().supports_forwarded_terms().then(|| self.cluster().term())
+        Some(self.cluster().term())
     }
 
     /// Returns whether a connection to `destination` can carry further requests.

@@ -38,8 +38,6 @@ impl Store {
             match self {
                 Store::Local(local) => Ok(local.engine().read_only().map(Arc::unwrap_or_clone)),
                 Store::Replicated(replicated) => Ok(replicated.read_only().await?.map(Arc::unwrap_or_clone)),
-                // Older nodes do not know the request, and the mode cannot have been set.
-                Store::Partitioned(_) if !self.supports_access_modes() => Ok(None),
                 Store::Partitioned(store) => partitioned::access::read_only(store).await,
             }
         })
@@ -58,10 +56,6 @@ impl Store {
     ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             principal.check_permission(&Access::Control("set access mode", &AuditSubject::STORE))?;
-            if !self.supports_access_modes() {
-                let why = "the access mode cannot change until all members support it: upgrade them, and try again";
-                return Err(StoreError::MembersUnchanged(why.to_owned()));
-            }
 
             let changed = match self {
                 Store::Local(local) => {
@@ -110,9 +104,5 @@ impl Store {
                 error.explained(message)
             })
         })
-    }
-
-    fn supports_access_modes(&self) -> bool {
-        self.group().is_none_or(|group| group.member.cluster().supports_access_modes())
     }
 }

@@ -14,11 +14,10 @@ use kvd_types::{SLOTS, slot};
 use crate::resp::deployments::{eventually, open};
 use crate::rest::support::client;
 
-/// Starts three members, of which the first is the leader, and waits until all know the newest feature level.
+/// Starts three members, of which the first is the leader, and waits until the followers serve reads.
 fn start_cluster(args: &[&str]) -> Nodes {
     let nodes = Nodes::unpartitioned_with(3, args);
     for node in &nodes[1..] {
-        // A follower has applied the level before it answers its first read.
         eventually(|| open(node).run_line("GET none") == "(nil)");
     }
     nodes

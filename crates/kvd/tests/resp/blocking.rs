@@ -18,10 +18,7 @@ struct Clients<'s> {
 
 impl Clients<'_> {
     fn of(server: &Server) -> Clients<'_> {
-        let mut observer = open(server);
-        // A new cluster accepts collections once its members have agreed on a feature level.
-        eventually(|| observer.run_line("SADD {q}ready 1").starts_with("(integer)"));
-        Clients { server, observer }
+        Clients { server, observer: open(server) }
     }
 
     fn await_blocked(&mut self, count: usize) {

@@ -13,8 +13,7 @@ const MEMBERS: usize = 5_000;
 
 fn push_many(client: &mut RespConnection, key: &str, element: &str) {
     let request: Vec<_> = ["RPUSH", key].into_iter().chain([element; MEMBERS]).collect();
-    // A new cluster accepts collections once its members have agreed on a feature level.
-    eventually(|| matches!(client.command(&request), RespReply::Integer(_)));
+    std::assert_matches!(client.command(&request), RespReply::Integer(_));
 }
 
 fn check_long_commands(server: &Server) {

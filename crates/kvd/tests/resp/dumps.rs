@@ -69,8 +69,7 @@ fn values_are_restored_in_every_mode() {
 
     for server in [&standalone, &cluster[1], &partitions[1]] {
         let client = &mut open(server);
-        // A new cluster accepts collections once its members have agreed on a feature level.
-        eventually(|| client.run_line("RPUSH list a b").starts_with("(integer)"));
+        assert_eq!(client.run_line("RPUSH list a b"), "(integer) 2");
         client.run_line("SET string a");
 
         for key in ["list", "string"] {

@@ -103,11 +103,6 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-/// Waits until the members have agreed on a feature level that has collections.
-fn wait_for_collections(server: &Server) {
-    eventually(|| open(server).run_line("SADD ready 1").starts_with("(integer)"));
-}
-
 fn member_ids(server: &Server) -> Vec<u64> {
     client(server).cluster().unwrap().members.iter().map(|member| member.id).collect()
 }
@@ -115,7 +110,6 @@ fn member_ids(server: &Server) -> Vec<u64> {
 #[test]
 fn workers_keep_their_connections_and_jobs_through_transfers() {
     let nodes = Nodes::unpartitioned(3);
-    wait_for_collections(&nodes[0]);
     let addresses: Vec<_> = nodes.iter().map(Server::resp_address).collect();
 
     Queue::check_during(&addresses, |queue| {
@@ -128,7 +122,6 @@ fn workers_keep_their_connections_and_jobs_through_transfers() {
 
 /// Stops the leader of the queue's partition, while the clients use the other two.
 fn check_stop(mut nodes: Nodes, leader: usize) {
-    wait_for_collections(&nodes[0]);
     let addresses = [1, 2].map(|distance| nodes[(leader + distance) % 3].resp_address());
 
     Queue::check_during(&addresses, |queue| {

@@ -73,8 +73,7 @@ fn copy(server: &Server, client: &mut RespConnection, way: &str, key: &str) -> S
 /// Creates a shrunken collection of each kind, and copies it in each way.
 fn create(server: &Server) -> Vec<Subject> {
     let client = &mut open(server);
-    // A new cluster accepts collections once its members have agreed on a feature level.
-    eventually(|| matches!(client.command(&["SADD", "first", "m"]), RespReply::Integer(_)));
+    assert_eq!(client.run_line("SADD first m"), "(integer) 1");
 
     let mut subjects = Vec::new();
     for [add, remove, scan] in KINDS {

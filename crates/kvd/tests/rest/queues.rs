@@ -23,11 +23,6 @@ fn redis(server: &Server, line: &str) -> String {
     open(server).run_line(line)
 }
 
-/// Waits until the members have agreed on a feature level that has collections.
-fn wait_for_collections(server: &Server) {
-    eventually(|| redis(server, "SADD {q}ready 1").starts_with("(integer)"));
-}
-
 fn await_waiting(server: &Server, count: usize) {
     eventually(|| redis(server, "INFO clients").contains(&format!("blocked_clients:{count}\\r")));
 }
@@ -56,7 +51,6 @@ fn waiting_options() -> PopOptions {
 
 /// Runs all checks through `server`. Its requests wait on `queuing`, which differs for a follower.
 fn check_queue(server: &Server, queuing: &Server) {
-    wait_for_collections(server);
     check_moves_and_acknowledgements(server);
     check_order(server, queuing);
     check_gone_clients(server, queuing);
@@ -118,7 +112,6 @@ fn with_waiting_pops(queuing: &Server, count: usize, newcomer: impl FnOnce()) {
 /// Checks that a client that pipelines an add and a pop gets only the elements that the waiting clients leave. They take
 /// their turns one after another, and `count` of them must keep the queue busy until the new pop arrives.
 fn check_new_clients_wait_behind(server: &Server, queuing: &Server, count: usize) {
-    wait_for_collections(server);
     let add_and_pop = |elements: &[&str], pop: &str| {
         let members = Vec::from_iter(elements.iter().map(|element| json!({"value": element})));
         let body = json!({"type": "list", "members": members}).to_string();
@@ -222,7 +215,6 @@ fn a_failed_node_does_not_hold_up_the_pops_of_other_nodes() {
     let failing = layout["nodes"].as_array().unwrap().iter().position(|node| !leads(node)).unwrap();
     let survivor = (failing + 1) % 3;
 
-    wait_for_collections(&nodes[survivor]);
     let _waiting = start_pop(&nodes[failing], "");
     await_waiting(&nodes[failing], 1);
     nodes[failing].kill();
@@ -260,7 +252,6 @@ fn a_queue_works_on_every_node_of_a_partitioned_store() {
 #[test]
 fn waits_continue_on_the_next_leader() {
     let mut nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
-    wait_for_collections(&nodes[0]);
     let mut waiting = [0, 1, 2].map(|node| start_pop(&nodes[node], TO_ACTIVE));
     await_waiting(&nodes[0], 3);
 
@@ -283,7 +274,6 @@ fn waits_continue_on_the_next_leader() {
 #[test]
 fn a_follower_does_not_repeat_a_pop_whose_leader_has_crashed() {
     let mut nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
-    wait_for_collections(&nodes[0]);
     let mut waiting = start_pop(&nodes[1], "");
     await_waiting(&nodes[0], 1);
 

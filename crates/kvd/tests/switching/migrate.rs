@@ -20,8 +20,6 @@ fn a_node_of_redis_cluster_migrates_keys_in_every_mode() {
         for server in [&standalone, &cluster[0], &cluster[1], &partitions[0], &partitions[1]] {
             let address = server.resp_address();
             let target = &mut RespConnection::open(address);
-            // A new cluster accepts collections once its members have agreed on a feature level.
-            eventually(|| target.run_line("SADD {k}ready 1").starts_with("(integer)"));
 
             expect(source, "SET {k}string a EX 1000; RPUSH {k}list a b", &["OK", "(integer) 2"]);
             let migrate =

@@ -17,7 +17,6 @@ use tokio::time::{Instant, Sleep};
 
 use super::{AppendResponse, Client};
 use crate::net::peers::APPENDS_MAX;
-use crate::protocol::control::OVERLAP_LEVEL;
 use crate::protocol::types::{LogId, Types, payload_bytes};
 use crate::raft::applier::{BYTES_IN_FLIGHT_MAX, VisibleState};
 use crate::runtime::ticks::{next_tick, next_tick_at};
@@ -115,9 +114,7 @@ impl<'c> Pipeline<'c> {
     }
 
     fn has_room(&self) -> bool {
-        let is_ordered = || self.client.network.peers.levels.of(self.client.to) >= Some(OVERLAP_LEVEL);
-        self.in_flight.is_empty()
-            || self.in_flight.len() < APPENDS_MAX && self.bytes_in_flight < BYTES_IN_FLIGHT_MAX && is_ordered()
+        self.in_flight.len() < APPENDS_MAX && self.bytes_in_flight < BYTES_IN_FLIGHT_MAX
     }
 
     fn send(&mut self, request: Request, is_announcement: bool) {

@@ -119,9 +119,6 @@ fn set_no_touch(session: &mut Session<'_>, is_on: bool) -> Result<(), RespError>
     if is_on && !session.store()?.has_keys() {
         return Err("ERR CLIENT NO-TOUCH is not available in a partitioned store".into());
     }
-    if is_on && session.server.member().is_some_and(|member| !member.cluster().supports_forwarded_terms()) {
-        return Err("ERR CLIENT NO-TOUCH is not available until all members of the cluster are upgraded".into());
-    }
 
     session.set_no_touch(is_on);
     session.ok();

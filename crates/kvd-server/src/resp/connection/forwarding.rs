@@ -229,11 +229,7 @@ impl Connection<'_> {
         let session = &self.session;
         let lacks_term =
             session.origin.is_some_and(|origin| origin.info.marker.is_some() && origin.info.term.is_none());
-        if lacks_term
-            && session.store.is_some_and(Store::has_keys)
-            && session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms())
-            && ConnectionState::can_move(session)
-        {
+        if lacks_term && session.store.is_some_and(Store::has_keys) && ConnectionState::can_move(session) {
             self.mobility.must_move.set(true);
         }
     }

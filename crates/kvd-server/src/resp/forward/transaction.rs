@@ -64,7 +64,7 @@ pub(crate) async fn watch(
 /// cannot run.
 pub(crate) fn destination(session: &mut Session<'_>, exec: &CommandSpec) -> Option<Destination> {
     let queue = session.queue.as_ref().filter(|queue| !queue.has_failed && !queue.specs.is_empty())?;
-    if !session.has_small_transaction() || !session.server.member()?.cluster().supports_batched_transactions() {
+    if !session.has_small_transaction() {
         return None;
     }
 

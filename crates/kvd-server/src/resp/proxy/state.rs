@@ -123,7 +123,7 @@ impl ConnectionState {
     pub(crate) fn can_move_transaction(session: &Session<'_>) -> bool {
         let is_understood = || match session.origin.filter(|origin| origin.info.is_forwarded) {
             Some(origin) => origin.info.term.is_some(),
-            None => session.server.member().is_some_and(|member| member.cluster().supports_forwarded_terms()),
+            None => session.server.member().is_some(),
         };
         !session.is_in_transaction()
             || session.has_small_transaction() && !session.watched.is_unconfirmed() && is_understood()

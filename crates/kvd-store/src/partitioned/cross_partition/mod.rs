@@ -112,10 +112,6 @@ impl Partitioned {
         request: &'a mut dyn Evaluate,
     ) -> LocalBoxFuture<'a, Result<CrossResult<()>, StoreError>> {
         Box::pin(async move {
-            if !self.node.supports_prepared_locks() {
-                return Err(StoreError::OlderNode);
-            }
-
             if !claims::claim_working(wanted.working_bytes()) {
                 return Err(StoreError::NoResponseMemory);
             }

@@ -143,9 +143,6 @@ impl Store for ReplicaStore {
         let _admitted = replica.admit(RpcTarget::Leader).await;
         let _leadership =
             self.leadership.and_then(|leadership| cluster.leadership_guard(leadership)).ok_or(NotCommitted::Deposed)?;
-        if !marks.is_empty() && !cluster.supports_marks() {
-            return Err(NotCommitted::Refused(StoreError::OlderNode.into()));
-        }
 
         let mut effects = Vec::new();
         let mut deleted = 0;

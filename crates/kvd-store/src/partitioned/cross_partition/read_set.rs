@@ -99,12 +99,11 @@ pub(crate) fn to_read_result(
             continue;
         };
 
-        if entry.collection.as_ref().is_some_and(|collection| collection.kind() != Kind::PagedString) {
-            want.accepts_collections.ok_or(Error::CollectionsUnsupported)?;
-        } else if *needs_value {
+        let is_string = entry.collection.as_ref().is_none_or(|collection| collection.kind() == Kind::PagedString);
+        if is_string && *needs_value {
             bytes += entry.size();
             limits.check_batch_bytes(bytes)?;
-        } else {
+        } else if is_string {
             entry.value = Default::default();
             entry.collection = None;
         }
