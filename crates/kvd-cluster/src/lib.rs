@@ -50,7 +50,6 @@ mod start;
 
 pub use cluster::{Cluster, MemberInfo};
 pub use error::ClusterError;
-pub use health::query::HealthUnknown;
 pub use health::refusals::store_refusals;
 pub use host::Host;
 pub use membership::formation::{FormationStep, NodeState, Obstacle, Probe, Survey};
@@ -65,6 +64,7 @@ pub use net::rpc;
 pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_entries, partitions_of, recover};
 pub use offline::past::{Moment, Past, RewindTarget, Rewound};
 pub use offline::{CheckedMember, SalvagedMember, check, salvage};
+pub use operations::forwarded::EXPIRED_TERM;
 pub use operations::read_quorum::ReadQuorum;
 pub use operations::records::LeadershipGuard;
 pub use operations::requests::no_replica;

@@ -142,7 +142,7 @@ pub fn never_fits(bytes: usize, bytes_max: usize) -> RespError {
 /// The start of each encoded reply for which [`is_unknown_outcome`] can be true.
 pub const UNKNOWN_OUTCOME_PREFIX: &[u8] = b"-MISCONF ";
 
-/// Returns whether an error reply says that a write may have taken effect. The reply can come from a node of an older version,
+/// Returns whether an error reply says that a write may have taken effect. The reply can come from another node,
 /// so only its text identifies it.
 pub fn is_unknown_outcome(message: &[u8]) -> bool {
     message.starts_with(b"MISCONF ") && String::from_utf8_lossy(message).contains("may or may not have")

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, rpc, serve_peer};
+use kvd_cluster::{Client, EXPIRED_TERM, Incoming, NodeRequest, Purpose, no_replica, rpc, serve_peer};
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -98,7 +98,8 @@ pub(crate) async fn serve(
             Ok(rpc::serve(incoming, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
         }
         Purpose::Rest(client) => {
-            let term = client.term;
+            let term = client.term.or(Some(EXPIRED_TERM));
+            let client = Client { term, ..client };
             let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;
             let transport = stream.transport().clone();
             let client = services.rest.client_state(ConnectionInfo::forwarded(client, &stream)?, &timer, false);

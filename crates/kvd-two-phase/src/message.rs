@@ -54,10 +54,10 @@ pub struct KeyRequest {
     /// The memory to make available for the write, in bytes.
     #[n(2)]
     pub reserve_bytes: u64,
-    /// Set by a coordinator that understands [`Value::kind`]. An older version would take a collection for an empty string.
+    /// Without this flag, a node of 0.6 refuses to read a collection. Delete it in 0.8.
     #[n(3)]
     pub accepts_collections: Option<bool>,
-    /// The size of the values for which the coordinator has reserved memory. An older version ignores this limit.
+    /// The size of the values for which the coordinator has reserved memory.
     #[n(4)]
     pub allowed_bytes: Option<usize>,
 }
@@ -102,8 +102,7 @@ pub struct ReadResult {
     /// The value of the leader's Lamport clock.
     #[n(4)]
     pub count: u64,
-    /// The data for admitting a write that frees memory. `None` if there is no memory limit, the disk is full, or the
-    /// sender runs an older version.
+    /// The data for admitting a write that frees memory. `None` if there is no memory limit or the disk is full.
     #[n(5)]
     pub credit: Option<Credit>,
     /// The encoded access mode of a read-only partition. It is set only if the keys were read under their locks.

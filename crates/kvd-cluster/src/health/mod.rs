@@ -38,8 +38,7 @@ fn alarm(member: &MemberInfo, Problem { code, detail }: Problem) -> Alarm {
 
 fn lost_log() -> Problem {
     let detail = "the member has lost entries that it had acknowledged, and does not count toward the quorum until \
-         it has rejoined under a new ID. It rejoins automatically, unless it runs an older version or the other \
-         members have no quorum";
+         it has rejoined under a new ID. It rejoins automatically, unless the other members have no quorum";
     problem("lost-log", detail)
 }
 
@@ -138,7 +137,7 @@ impl Cluster {
                           voters";
             health.alarms.push(alarm(leader, problem("membership-change", detail)));
         }
-        health.refusals = Some(group_refusals(&self.engine, self.id(), &members, &health.alarms));
+        health.refusals = group_refusals(&self.engine, self.id(), &members, &health.alarms);
         Some(health)
     }
 

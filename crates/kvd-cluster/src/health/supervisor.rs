@@ -144,7 +144,7 @@ impl Supervisor {
 
         let members = cluster.members();
         let is_responsive = |elapsed: Option<Duration>| elapsed.is_some_and(|elapsed| elapsed < cluster.silence());
-        // Older versions added a wiped member as a voter without removing its old ID.
+        // The stored membership of an early release can have a wiped member as a voter beside its old ID.
         let mut voters =
             members.iter().filter(|member| member.is_voter && (member.is_leader || is_responsive(member.last_contact)));
         if let Some(successor) = voters.find(|member| !cluster.predecessors(&members, member).is_empty()) {

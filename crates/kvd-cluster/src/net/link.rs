@@ -73,13 +73,13 @@ pub enum Purpose {
     /// Redis commands that another member proxies for a client.
     #[n(2)]
     Resp(#[n(0)] Client),
-    /// Requests between the replicas of the given partition.
+    /// Requests to the replica of the given partition, from a node that copies it.
     #[n(3)]
     Replicas(#[n(0)] u16),
     /// RPCs between the nodes of a partitioned cluster.
     #[n(4)]
     Calls,
-    /// One [`NodeRequest`](crate::NodeRequest). Older members close the connection.
+    /// One [`NodeRequest`](crate::NodeRequest).
     #[n(5)]
     Node,
     /// Requests between the replicas of all partitions. See [`Host`](crate::Host).
@@ -96,13 +96,14 @@ pub struct Client {
     /// The names in the client's TLS certificate.
     #[n(1)]
     pub names: Vec<String>,
-    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket, or if an older member sent this.
+    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket.
     #[n(2)]
     pub is_tls: Option<bool>,
-    /// The text with which a former leader can hand a Redis connection back. `None` if an older member sent this.
+    /// The text with which a former leader can hand a Redis connection back. `None` for REST.
     #[n(3)]
     pub marker: Option<String>,
-    /// The sender's term. The client's writes must not start in a later one.
+    /// The sender's term. The client's writes must not start in a later one. `None` if the requests concern only the
+    /// receiving member, or if a member of 0.6 has not applied its feature level yet.
     #[n(4)]
     pub term: Option<u64>,
 }
@@ -125,10 +126,10 @@ struct Greeting {
     purpose: Purpose,
     #[cbor(n(3), with = "minicbor::bytes")]
     proof: Vec<u8>,
-    /// The proof for the alternate form of the secret. Older members ignore it.
+    /// The proof for the alternate form of the secret.
     #[n(4)]
     alternate_proof: Option<ByteVec>,
-    /// The proofs for further secrets, during a rotation. Older members ignore them.
+    /// The proofs for further secrets, during a rotation.
     #[n(5)]
     further_proofs: Option<Vec<ByteVec>>,
 }
@@ -197,7 +198,7 @@ impl Links {
         })
     }
 
-    /// Replaces the secrets for new connections. There must be at least one. Older members use only the first two.
+    /// Replaces the secrets for new connections. There must be at least one.
     pub fn set_secrets(&self, secrets: &[impl AsRef<[u8]>]) {
         assert!(!secrets.is_empty(), "a member needs a secret");
         let keys = secrets.iter().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())).collect();
@@ -256,14 +257,8 @@ impl Links {
             Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof, alternate_proof, further_proofs };
         send(&mut stream, &to_bytes(&greeting)).await?;
 
-        // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
-        let welcome = welcome.map_err(|_| {
-            refuse(
-                "the member closed the connection: it has a different secret or is shutting \
-                 down",
-            )
-        })?;
+        let welcome = welcome.map_err(|_| refuse("the member closed the connection, and may be shutting down"))?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
         if !proofs.iter().any(|proofs| is_equal(&proofs.acceptor_proof, &proof)) {
             self.warn_of_secret("to", address);

@@ -33,9 +33,9 @@ use crate::runtime::offload::offload_if_large;
 /// The slowest link that is supported: 1 MiB a second.
 const LINK_BYTES_PER_MS: usize = 1 << 10;
 
-/// The timeout of a snapshot request. It is long because followers of older versions respond only after downloading the
-/// entire snapshot, and a retry would start a second download.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// The timeout of a request to fetch a snapshot. The follower responds without waiting for the end of its download, but the request
+/// can queue behind the large entries of other partitions.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
 

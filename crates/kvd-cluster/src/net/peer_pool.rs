@@ -193,8 +193,8 @@ impl Connection {
             // The caller may have timed out.
             drop(oldest.take().map(|request| request.response.send(Ok(response))));
 
-            // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
-            // the connection if it does not have the requested replica.
+            // Reset the backoff only after a response. A member that is stopping can complete the handshake and then close
+            // the connection.
             self.backoff = BACKOFF[0];
             self.failure = None;
         }

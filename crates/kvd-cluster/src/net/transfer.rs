@@ -12,7 +12,7 @@ use crate::protocol::control::{ClusterMetadata, LogPosition, Peer, WireVote};
 use crate::protocol::wire::{FilePart, Part, PeerRequest, ResponseBody};
 use crate::runtime::offload::offload;
 
-/// The size of the first part of a snapshot transfer. Members of older versions use this size for every part.
+/// The size of the first part of a snapshot transfer.
 const PART_BYTES_MIN: u64 = 256 << 10;
 
 /// Parts grow up to this size on a link with a long round trip.

@@ -23,8 +23,7 @@ impl Cluster {
         self.download.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles the leader's request to download a snapshot that includes the entry `needed`. Leaders of older versions
-    /// omit `needed`.
+    /// Handles the leader's request to download a snapshot that includes the entry `needed`.
     pub(crate) async fn fetch(
         self: &Arc<Self>,
         vote: WireVote,

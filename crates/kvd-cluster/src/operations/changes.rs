@@ -38,7 +38,7 @@ impl Cluster {
                 Some((id, _)) if id == self.id() => self.commit_entries(changes).await,
                 Some((id, leader)) => {
                     let term = self.required_term().unwrap_or_else(|| self.term());
-                    let request = PeerRequest::ChangeEntries(changes, Some(term));
+                    let request = PeerRequest::ChangeEntries(changes, term);
                     match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
                         Ok(ResponseBody::Done) => Ok(()),
                         Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),

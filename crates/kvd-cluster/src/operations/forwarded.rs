@@ -12,6 +12,9 @@ use futures_util::future::BoxFuture;
 
 use crate::cluster::Cluster;
 
+/// A term in which no member leads. A request that lacks a term counts as forwarded in this one, so its changes never start.
+pub const EXPIRED_TERM: u64 = 0;
+
 /// The term in which the current request was forwarded.
 #[derive(Clone, Copy)]
 struct ForwardedTerm {

@@ -15,7 +15,7 @@ mod acknowledgements;
 mod catch_up;
 mod changes;
 mod compaction;
-mod forwarded;
+pub(crate) mod forwarded;
 pub(crate) mod read_quorum;
 pub(crate) mod records;
 pub(crate) mod requests;

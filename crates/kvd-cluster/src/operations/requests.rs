@@ -117,9 +117,9 @@ impl Cluster {
                 Err(error) => self.redirect(&error)?,
             },
             PeerRequest::ChangeEntries(changes, term) => {
-                match self.confine(term, Box::pin(self.commit_entries(changes)).as_mut()).await {
+                match self.confine(Some(term), Box::pin(self.commit_entries(changes)).as_mut()).await {
                     Ok(()) => ResponseBody::Done,
-                    Err(ClusterError::NotLeader) if term.is_some_and(|term| term < self.term()) => {
+                    Err(ClusterError::NotLeader) if term < self.term() => {
                         return Err(io::Error::other("the leader has changed, and nothing was done; try again"));
                     }
                     Err(error) => self.redirect(&error)?,

@@ -23,8 +23,7 @@ pub(crate) enum ControlEntry {
     #[n(1)]
     Members(#[n(0)] Members),
     /// Starts a leadership period, whose ID is this entry's index. The first field is a random number by which the leader
-    /// recognizes its own entry. The second is the newest earlier leadership period known to the leader; older versions omit
-    /// it.
+    /// recognizes its own entry. The second is the newest earlier leadership period known to the leader, if any.
     #[n(2)]
     StartLeadership(#[n(0)] u64, #[n(1)] Option<LeadershipStart>),
     #[n(3)]
@@ -155,11 +154,11 @@ pub(crate) struct ClusterMetadata {
     /// The cross-partition records, or `None` if there are none.
     #[n(9)]
     pub(crate) records: Option<Records>,
-    /// The last entry of each recent term before `term`, so that a follower can compare its log with a snapshot. Older versions
-    /// drop the list, so it may have gaps.
+    /// The last entry of each recent term before `term`, so that a follower can compare its log with a snapshot. Early
+    /// releases did not store the list, so it may have gaps.
     #[n(10)]
     pub(crate) term_ends: Option<Vec<LogPosition>>,
-    /// The entry that started the current leadership period. Older versions drop this field.
+    /// The entry that started the current leadership period. Early releases did not store it.
     #[n(11)]
     pub(crate) opening: Option<LeadershipStart>,
 }

@@ -29,8 +29,7 @@ pub(crate) enum PeerRequest {
     #[n(3)]
     TransferLeadership(#[n(0)] Transfer),
     /// Asks a follower to download the latest snapshot, unless it has applied the given entry, because the entries it
-    /// needs were purged. The address is the leader's, which may have joined while the follower was down. Older
-    /// versions send only the vote.
+    /// needs were purged. The address is the leader's, which may have joined while the follower was down.
     #[n(4)]
     Fetch(#[n(0)] WireVote, #[n(1)] Option<LogPosition>, #[n(2)] Option<Peer>),
     /// Requests a part of a snapshot file.
@@ -42,9 +41,9 @@ pub(crate) enum PeerRequest {
     /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
     #[n(7)]
     Enter(#[n(0)] Enter),
-    /// Asks the leader to change replicated entries, unless it leads in a later term than this one. Older members send no term.
+    /// Asks the leader to change replicated entries, unless it leads in a later term than this one.
     #[n(8)]
-    ChangeEntries(#[n(0)] ReplicatedEntries, #[n(1)] Option<u64>),
+    ChangeEntries(#[n(0)] ReplicatedEntries, #[n(1)] u64),
     /// Requests the latest term in which the member has voted. See `reads`.
     #[n(9)]
     Word,
@@ -82,9 +81,9 @@ pub struct Health {
     pub current: u32,
     #[n(2)]
     pub alarms: Vec<Alarm>,
-    /// Why the group refuses writes. `None` from an older leader.
+    /// Why the group refuses writes.
     #[n(3)]
-    pub refusals: Option<Vec<Alarm>>,
+    pub refusals: Vec<Alarm>,
 }
 
 /// A problem of one member.
@@ -168,10 +167,10 @@ pub(crate) struct Append {
     committed: Option<LogPosition>,
     #[n(3)]
     entries: Vec<WireEntry>,
-    /// True if the leader does not take the response as proof that entries are on disk. Older versions omit it.
+    /// True if the leader does not take the response as proof that entries are on disk.
     #[n(4)]
     pub(crate) is_heartbeat: Option<bool>,
-    /// True if a quorum follows the sender. Older versions omit it.
+    /// True if a quorum follows the sender.
     #[n(5)]
     pub(crate) has_quorum: Option<bool>,
 }
@@ -213,7 +212,7 @@ pub(crate) struct Part {
     pub(crate) index: u64,
     #[n(1)]
     pub(crate) offset: u64,
-    /// The size that the receiver wants. Older versions ignore it.
+    /// The size that the receiver wants. `None` asks for the smallest size.
     #[n(2)]
     pub(crate) bytes: Option<u64>,
 }

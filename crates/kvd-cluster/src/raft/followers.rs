@@ -39,7 +39,7 @@ pub(crate) struct Follower {
     pub(crate) displaced_by: Option<u64>,
     /// The last request proved that the follower is not running at its address.
     pub(crate) is_absent: bool,
-    /// The follower's latest status and its arrival time. Older versions send no status.
+    /// The follower's latest status and its arrival time.
     pub(crate) status: Option<(Instant, Status)>,
 }
 

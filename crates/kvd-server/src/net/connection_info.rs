@@ -15,14 +15,13 @@ pub(crate) struct ConnectionInfo {
     pub(crate) local: Option<SocketAddr>,
     /// The names in the client's TLS certificate.
     pub(crate) names: Vec<String>,
-    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket, or if the client is proxied by a member
-    /// whose version does not report this.
+    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket.
     pub(crate) is_tls: Option<bool>,
     /// Whether another member accepted the connection and proxies it to this one.
     pub(crate) is_forwarded: bool,
     /// The text with which the connection can be handed back to that member.
     pub(crate) marker: Option<String>,
-    /// The term in which that member opened the connection, once all members support terms. That member then also takes back
+    /// The term in which that member opened the connection. That member takes back
     /// the requests and the transaction that this one has not executed.
     pub(crate) term: Option<u64>,
 }

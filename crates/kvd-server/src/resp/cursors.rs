@@ -9,10 +9,6 @@
 //! |---|---|---|---|
 //! | standalone or cluster | high bits of the next hash | hash function selector | low bits of the database's random epoch |
 //! | partitioned | high bits of the next hash | hash function selector | leader's term (10 bits), partition (8 bits) |
-//!
-//! Earlier releases issued cursors of up to 63 bits. Such a cursor comes from another process, so it also restarts the
-//! scan. Those releases put the term and the partition in the same bit positions, which lets old and new nodes serve
-//! one scan during a rolling upgrade.
 
 use kvd_store::Store;
 use kvd_types::{Cursor, Partitions};

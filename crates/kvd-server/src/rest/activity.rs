@@ -67,7 +67,7 @@ pub(super) async fn serve(
 
     match (request, body) {
         (ActivityRequest::CloseClient(client), None) => Err(Problem::unknown_client(client)),
-        (_, None) => Err(Problem::member_failed(id, "it lacks this route; upgrade it")),
+        (_, None) => Err(Problem::member_failed(id, "it responded with 404 Not Found")),
         (ActivityRequest::ClearSlow | ActivityRequest::CloseClient(_), Some(_)) => Ok(builder.done()),
         (_, Some(body)) => Ok(builder.activity_json(body)),
     }

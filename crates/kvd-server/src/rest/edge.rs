@@ -41,7 +41,7 @@ pub(super) async fn serve(
 
     service.add_cors_headers(&head, client, &mut response.headers);
 
-    // A follower of an earlier version recognizes a watch only by the exact media type.
+    // A follower recognizes a watch only by the exact media type.
     let mut response = Response::from(response);
     if !is_forwarded && head.is_watch() {
         watch::declare_charset(response.headers_mut());

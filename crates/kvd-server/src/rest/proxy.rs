@@ -127,10 +127,10 @@ pub(crate) async fn route(
     Box::pin(route_on_follower(service, (store, member), head, is_late, client)).await
 }
 
-/// Returns the term after which a forwarded request must not start, if it may write.
+/// Returns the term after which a forwarded request must not start, if it may change anything but this member.
 #[inline]
 pub(super) fn term_of_write(head: &RequestHead<'_>, client: &HttpClientState) -> Option<u64> {
-    client.info.term.filter(|_| !head.method.is_safe())
+    client.info.term.filter(|_| !head.method.is_safe() && !head.is_local())
 }
 
 /// Returns a request that has not been executed to the follower that forwarded it.

@@ -48,12 +48,12 @@ pub(super) async fn serve(
     Ok(builder.server_stats(status::with_process(server, totals), backup, status::client_memory(server, principal)))
 }
 
-/// Requests another member's own statistics, through a route that every version has.
+/// Requests another member's own statistics.
 async fn stats_of(member: &Member, id: u64, caller: &Caller<'_>) -> anyhow::Result<StatsAnswer> {
     let other = member.cluster().members().into_iter().find(|other| other.id == id).context("it has been removed")?;
     let body = ask_member(member, &other.address, (Method::GET, "/v1/stats".to_owned()), caller).await?;
-    let body = body.context("it lacks this route; upgrade it")?;
-    StatsAnswer::decode(Format::Json, &body).context("its statistics have an unknown format; upgrade it")
+    let body = body.context("it responded with 404 Not Found")?;
+    StatsAnswer::decode(Format::Json, &body).context("its statistics have an unknown format")
 }
 
 fn add_member(totals: &mut StatsAnswer, member: StatsAnswer) {

@@ -52,8 +52,7 @@ impl fmt::Display for DiscoveryError {
             DiscoveryError::NoLeader => f.write_str("this member cannot confirm a leader; ask another member, or try again"),
             DiscoveryError::Unpublished(peer_address) => write!(
                 f,
-                "the leader at {peer_address} has not published its Redis address; try again, and upgrade that member if it \
-                 runs an older version of kvd"
+                "the leader at {peer_address} has not published its Redis address; try again"
             ),
             DiscoveryError::Unreachable => f.write_str(
                 "the leader has no Redis address that this client can reach; set resp.listen or resp.advertise on the leader",

@@ -56,10 +56,7 @@ impl Backend {
                 (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
                 (Leader::Remote(leader), _) => {
                     request.send(member.links(), &leader.address).await.unwrap_or_else(|error| {
-                        NodeResponse::Wait(format!(
-                            "the leader {} does not respond, or runs an older version: {error}",
-                            leader.address
-                        ))
+                        NodeResponse::Wait(format!("the leader {} does not respond: {error}", leader.address))
                     })
                 }
                 _ => NodeResponse::NoLeader,

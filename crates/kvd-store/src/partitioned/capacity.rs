@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 
 /// Fails with an explanation if removing the nodes `removed` would overfill another node.
 ///
-/// Unreachable nodes can always be removed, and a cache evicts keys to free memory. An older node does not report its limit, and
+/// Unreachable nodes can always be removed, and a cache evicts keys to free memory. A node that has not reported its limit yet
 /// is assumed to have enough memory.
 pub(crate) fn check_removal(node: &Node, removed: &BTreeSet<u64>) -> Result<(), String> {
     let map = node.map.load_full();

@@ -1,5 +1,5 @@
 //! Limits the size of the response to a request that another node executes. The caller appends a size limit to the
-//! request, which older versions ignore. If the response exceeds the limit, the node returns only its size, so that the
+//! request. If the response exceeds the limit, the node returns only its size, so that the
 //! caller can reserve memory and retry. For a write, the estimated response size is checked before the write runs.
 
 use std::convert::Infallible;

@@ -59,7 +59,7 @@ pub(crate) struct Commits {
     /// Whether to wait for new events if there are none yet.
     #[n(5)]
     pub(crate) waits: bool,
-    /// Always true. Without it, a node of version 0.6 sends no `patch` events.
+    /// Always true. Without it, a node of version 0.6 sends no `patch` events. Delete this field in 0.8.
     #[n(6)]
     pub(crate) all_types: Option<bool>,
     /// Whether all databases are sent as records for an import. `None` means false.
@@ -79,7 +79,8 @@ pub enum Polled {
     /// The next commit is no longer retained. Contains the oldest revision that is, and the timelines.
     #[n(1)]
     Gone(#[n(0)] u64, #[n(1)] Option<Vec<(u64, u32)>>),
-    /// Change records and the new position, in response to `as_import`. An older node ignores that field, and sends `Events`.
+    /// Change records and the new position, in response to `as_import`. A node of 0.6 rejects `Events` there. Delete this
+    /// variant in 0.8.
     #[n(2)]
     Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
 }

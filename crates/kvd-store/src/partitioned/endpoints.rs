@@ -33,9 +33,7 @@ impl Report {
             Some(Endpoint { is_loopback: is_loopback(&host), host, port: address.port(), is_tls })
         };
 
-        let endpoints: Vec<_> = listeners.iter().filter_map(endpoint).collect();
-        self.resp = endpoints.first().map(|first| (first.host.clone(), first.port));
-        self.endpoints = Some(endpoints);
+        self.endpoints = Some(listeners.iter().filter_map(endpoint).collect());
     }
 }
 
@@ -54,10 +52,7 @@ impl Viewpoint<'_> {
     /// connected to, so that address may belong to another protocol.
     pub(crate) fn reported_address_of(&self, node: &str, report: &Report) -> Option<(String, u16)> {
         let shares_machine = || self.is_local && (host_of(node) == host_of(self.node) || is_loopback(host_of(node)));
-        let Some(endpoints) = &report.endpoints else {
-            // An older node reports one address, and does not say whether it uses TLS.
-            return report.resp.clone().filter(|(host, _)| !is_loopback(host) || shares_machine());
-        };
+        let endpoints = report.endpoints.as_ref()?;
 
         let usable = endpoints
             .iter()
@@ -89,11 +84,6 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use minicbor::{Decode, Encode};
-
-    use super::super::map::Holding;
     use super::*;
 
     const HERE: &str = "10.0.0.1:7490";
@@ -138,18 +128,5 @@ mod tests {
                 "{listener} {node} {listen}"
             );
         }
-    }
-
-    /// The status report format of older releases, which has no `endpoints` field.
-    #[derive(Encode, Decode)]
-    struct OlderReport(#[n(0)] u64, #[n(1)] bool, #[n(2)] Option<(String, u16)>, #[n(3)] BTreeMap<u16, Holding>);
-
-    #[test]
-    fn reports_are_compatible_with_older_nodes() {
-        let bytes = minicbor::to_vec(report(THERE, "0.0.0.0:1 tls:0.0.0.0:2", "")).unwrap();
-        let older: OlderReport = minicbor::decode(&bytes).unwrap();
-        assert_eq!(older.2, Some(("10.0.0.2".to_owned(), 1)));
-        let read: Report = minicbor::decode(&minicbor::to_vec(older).unwrap()).unwrap();
-        assert_eq!(announced("10.0.0.1:1", THERE, &read), "10.0.0.2:1");
     }
 }

@@ -137,7 +137,7 @@ impl MergedExport {
             match opened {
                 Ok(opened) => {
                     self.open.borrow_mut().insert(partition, opened.id);
-                    self.has_collections.update(|has| has || opened.has_collections == Some(true));
+                    self.has_collections.update(|has| has || opened.has_collections);
                     revisions.0.insert(partition, Revision(opened.revision));
                     used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
                 }
@@ -209,7 +209,7 @@ impl MergedExport {
     ) -> LocalBoxFuture<'_, Result<Fetched, StoreError>> {
         Box::pin(async move {
             let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
-            let request = Records { id, bytes_max, defers_large: Some(defers_large) };
+            let request = Records { id, bytes_max, defers_large };
             let (records, is_last) = self.store.call(partition, &request).await?;
             if is_last {
                 self.open.borrow_mut().remove(&partition);

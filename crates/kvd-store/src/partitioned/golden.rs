@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use minicbor::{Decode, Encode};
 
 use super::codec::{forwarded, gets, resp_batch};
-use super::map::{Lead, Listed};
+use super::map::Report;
 use super::rpc::{Group, Kind, Rpc, RpcOutcome, WirePrincipal, encode_request};
 use super::{
     changes, commits, confirmation, cross_partition, import, node_rpcs, page, records, subtransactions, tickets,
@@ -148,14 +148,9 @@ fn request_starts_with_kind_and_group() {
     );
 }
 
+/// A node of 0.6 still sends field 2. Delete this test in 0.8.
 #[test]
-fn older_node_ignores_the_health_field() {
-    #[derive(Decode)]
-    struct OlderLead(#[n(0)] u64, #[n(1)] Vec<Listed>);
-
-    let bytes = from_hex("83 05 81 8306 63613a31 f5 83 03 02 81 84 01 6161 6163 6164");
-    let newer: Lead = minicbor::decode(&bytes).unwrap();
-    let older: OlderLead = minicbor::decode(&bytes).unwrap();
-    assert!(newer.health.is_some());
-    assert_eq!((older.0, older.1), (newer.term, newer.members));
+fn an_unused_field_of_a_report_is_skipped() {
+    let report: Report = minicbor::decode(&from_hex("85 01 f5 82616802 a0 80")).unwrap();
+    assert_eq!(report, Report { version: 1, is_ready: true, endpoints: Some(Vec::new()), ..Report::default() });
 }

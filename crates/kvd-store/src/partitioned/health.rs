@@ -1,6 +1,5 @@
 //! The health of each partition, from the reports of the partition leaders and the layout.
 
-use kvd_cluster::HealthUnknown;
 use kvd_rest::body::HealthAlarm;
 
 use super::node::Node;
@@ -22,9 +21,7 @@ impl Node {
         let placement = self.planned_placement();
         let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
             let lead = map.leader_report(partition).map(|(_, lead)| lead);
-            let reported = lead
-                .ok_or(HealthUnknown::NoLeader)
-                .and_then(|lead| lead.health.as_ref().ok_or(HealthUnknown::OldLeader));
+            let reported = lead.map(|lead| &lead.health);
             let local_alarm = self.replica(partition).and_then(|replica| replica.member.cluster().own_alarm());
             let mut group = GroupHealth::new(reported, local_alarm.as_ref());
 

@@ -20,22 +20,20 @@ pub struct Report {
     /// Whether the node serves clients and is not stopping.
     #[n(1)]
     pub is_ready: bool,
-    /// The host and port of the first entry in `endpoints`, for older nodes that do not read that field.
-    #[n(2)]
-    pub resp: Option<(String, u16)>,
+    // Field 2 is no longer used.
     /// The node's replicas, by partition number.
     #[n(3)]
     pub replicas: BTreeMap<u16, Holding>,
-    /// Where Redis clients reach the node. `None` in the report of an older node.
+    /// Where Redis clients reach the node. `None` while the node starts.
     #[n(4)]
     pub(crate) endpoints: Option<Vec<Endpoint>>,
-    /// The node's `memory.max`, or `u64::MAX` if it has no limit. `None` in the report of an older node.
+    /// The node's `memory.max`, or `u64::MAX` if it has no limit. `None` while the node starts.
     #[n(5)]
     pub(crate) memory_bytes_max: Option<u64>,
-    /// The memory of each replica in bytes, by partition number. `None` in the report of an older node.
+    /// The memory of each replica in bytes, by partition number. `None` while the node starts.
     #[n(6)]
     pub(crate) replica_bytes: Option<BTreeMap<u16, u64>>,
-    /// The memory of the requests and responses of the node's clients. `None` in the report of an older node.
+    /// The memory of the requests and responses of the node's clients. `None` while the node starts.
     #[n(7)]
     pub(crate) buffer_bytes: Option<u64>,
 }
@@ -78,9 +76,9 @@ pub struct Lead {
     pub term: u64,
     #[n(1)]
     pub members: Vec<Listed>,
-    /// The health of the partition's Raft group. `None` if the leader runs a version that does not report health.
+    /// The health of the partition's Raft group.
     #[n(2)]
-    pub health: Option<Health>,
+    pub health: Health,
 }
 
 /// A member of a partition's Raft group.

@@ -76,7 +76,7 @@ fn update_pool(node: &Node) {
     let map = node.map.load_full();
     let others = || map.reachable().filter(|(address, _)| *address != node.address).map(|(_, report)| report);
 
-    // An older node, or one with a higher limit, keeps more data in its partitions than this node would.
+    // A node with a higher limit keeps more data in its partitions than this node would.
     let tolerated_max = bytes_max.saturating_add(bytes_max / LIMIT_TOLERANCE_SHARE);
     let can_wait = others().all(|report| report.memory_bytes_max.is_some_and(|max| max <= tolerated_max));
     let buffer_bytes = others().filter_map(|report| report.buffer_bytes).max().unwrap_or(0);
@@ -141,7 +141,7 @@ fn partitions_by_node(node: &Node) -> BTreeMap<String, BTreeSet<u16>> {
     nodes
 }
 
-/// Returns the memory of each partition's largest replica. An older node reports only the size of the keys and values.
+/// Returns the memory of each partition's largest replica. A node that is starting reports only the size of the keys and values.
 pub(super) fn partition_sizes(node: &Node) -> Vec<u64> {
     let mut sizes = vec![0; node.partitions.count().into()];
     for (_, report) in node.map.load_full().reachable() {

@@ -55,9 +55,9 @@ pub(crate) struct OpenedExport {
     /// The numbers of the non-empty databases.
     #[n(2)]
     pub databases: Vec<u8>,
-    /// Whether the partition has collections. `None` if the sender's version predates them.
+    /// Whether the partition has collections.
     #[n(3)]
-    pub(crate) has_collections: Option<bool>,
+    pub(crate) has_collections: bool,
 }
 
 /// A request for about this many bytes of the next records. The export is closed after its last record.
@@ -67,9 +67,9 @@ pub(crate) struct Records {
     pub id: WireId,
     #[n(1)]
     pub(crate) bytes_max: usize,
-    /// Whether to announce a large record with its key and no bytes, instead of sending it. Older versions send it anyway.
+    /// Whether to announce a large record with its key and no bytes, instead of sending it.
     #[n(2)]
-    pub(crate) defers_large: Option<bool>,
+    pub(crate) defers_large: bool,
 }
 
 /// A key and its encoded export record.
@@ -126,7 +126,7 @@ impl OpenExport {
         let databases = at.storage().used_databases().iter().map(Database::number);
 
         let exporter = Box::new(Exporter::new(engine, view, export, buffers));
-        let has_collections = Some(exporter.has_collections);
+        let has_collections = exporter.has_collections;
         *transactions.lease(name, &[])?.exporter() = Some(exporter);
         Ok(OpenedExport { id: WireId(name.id), revision, databases: databases.collect(), has_collections })
     }
@@ -150,13 +150,12 @@ impl Handler for Records {
 
 impl Records {
     async fn respond(&self, at: &Target<'_>) -> Result<(Vec<Record>, bool), StoreError> {
-        let defers_large = self.defers_large == Some(true);
         let (mut records, mut continuation) = self.read(at, 0).await?;
 
         // A response without records would end the export, so claim the memory for the large one.
         while let Continuation::Large { bytes, .. } = continuation
             && records.is_empty()
-            && !defers_large
+            && !self.defers_large
         {
             if !claims::claim(bytes.div_ceil(claims::RESPONSE_COPIES)) {
                 return Err(StoreError::NoResponseMemory);
@@ -166,7 +165,7 @@ impl Records {
 
         let is_last = matches!(continuation, Continuation::End);
         if let Continuation::Large { key, .. } = continuation
-            && defers_large
+            && self.defers_large
         {
             records.push((key, Vec::new()));
         }

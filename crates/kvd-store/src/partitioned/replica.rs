@@ -82,7 +82,7 @@ impl Replica {
             Some(health) if self.member.leader() == Leader::Local => {
                 let members = cluster.members().into_iter();
                 let members = members.map(|info| Listed { id: info.id, address: info.address, votes: info.is_voter });
-                Some(Lead { term: cluster.term(), members: members.collect(), health: Some(health) })
+                Some(Lead { term: cluster.term(), members: members.collect(), health })
             }
             _ => None,
         };

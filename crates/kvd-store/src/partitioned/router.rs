@@ -348,6 +348,9 @@ impl Partitioned {
         run: impl AsyncFn(&W, &Target<'_>) -> Option<W::Response>,
     ) -> Result<Bytes, minicbor::decode::Error> {
         let rpc: W = rest.decode()?;
+        // A node of 0.6 omits the term until it has applied its feature level. `LaterTerm` makes it send one. Delete this in 0.8.
+        let term = term.or_else(|| rpc.repetition().has_effects().then_some(kvd_cluster::EXPIRED_TERM));
+
         let is_capped = rest.position() < rest.input().len();
         let bytes_max = if is_capped { Some(rest.decode()?) } else { None };
 

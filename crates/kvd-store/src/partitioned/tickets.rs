@@ -51,7 +51,7 @@ pub(crate) struct AwaitTurn {
     kind: u8,
     #[n(3)]
     timeout_ms: u16,
-    /// The consumer group of XREADGROUP. Older versions neither send nor read it.
+    /// The consumer group of XREADGROUP.
     #[n(4)]
     group: Option<ByteVec>,
 }

@@ -15,8 +15,8 @@ use crate::error::StoreError;
 #[derive(Clone)]
 pub struct Destination {
     pub peer: Peer,
-    /// The term that the requests carry. `None` until all members understand it.
-    pub term: Option<u64>,
+    /// The term that the requests carry.
+    pub term: u64,
 }
 
 /// Wraps a client in the [`Purpose`] for its protocol.
@@ -71,18 +71,15 @@ impl Member {
         purpose_of: PurposeOf,
         client: &Client,
     ) -> std::io::Result<(Destination, Outgoing)> {
-        let term = self.term_for_forwarding();
-        let stream = self.links().connect(&peer.address, &purpose_of(Client { term, ..client.clone() })).await?;
+        let term = self.cluster().term();
+        let stream =
+            self.links().connect(&peer.address, &purpose_of(Client { term: Some(term), ..client.clone() })).await?;
         Ok((Destination { peer, term }, stream))
-    }
-
-    fn term_for_forwarding(&self) -> Option<u64> {
-        Some(self.cluster().term())
     }
 
     /// Returns whether a connection to `destination` can carry further requests.
     pub fn is_current(&self, destination: &Destination) -> bool {
-        self.follows(&destination.peer) && destination.term == self.term_for_forwarding()
+        self.follows(&destination.peer) && destination.term == self.cluster().term()
     }
 
     /// Returns whether a request that was forwarded in `term` may start here. Waits for a leader first, because this member may

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvd_cluster::{Alarm, Health, HealthUnknown, store_refusals};
+use kvd_cluster::{Alarm, Health, store_refusals};
 use kvd_engine::Engine;
 use kvd_rest::body::{HealthAlarm, HealthAnswer};
 
@@ -11,9 +11,6 @@ use super::member::Member;
 
 const NO_LEADER: &str = "No leader is reachable from the member that responded. Either that member is cut off, or no quorum is \
                          running. Start the stopped members, and check the network between the members.";
-
-const OLD_VERSION: &str =
-    "The leader runs an older version of kvd, which does not report its health. Finish upgrading the members.";
 
 const DEGRADED: &str = "Not every voter is up to date. If this persists, check the logs of the members.";
 
@@ -23,8 +20,8 @@ pub(crate) async fn group_health(member: &Member) -> GroupHealth {
     // Run the request on the cluster's runtime, which owns the connections between members. The task is only cancelled
     // when that runtime shuts down.
     let reported = member.runtime().spawn(async move { cluster.health_from_leader().await }).await;
-    let reported = reported.unwrap_or(Err(HealthUnknown::NoLeader));
-    GroupHealth::new(reported.as_ref().map_err(|unknown| *unknown), member.cluster().own_alarm().as_ref())
+    let reported = reported.ok().flatten();
+    GroupHealth::new(reported.as_ref(), member.cluster().own_alarm().as_ref())
 }
 
 /// The redundancy of one Raft group.
@@ -40,21 +37,14 @@ pub(crate) struct GroupHealth {
 impl GroupHealth {
     /// Combines the leader's report with this server's `local_alarm` in the group, which the leader may not have
     /// received.
-    pub(crate) fn new(reported: Result<&Health, HealthUnknown>, local_alarm: Option<&Alarm>) -> GroupHealth {
-        let unknown = |copies, code, detail| GroupHealth {
-            copies,
-            tolerated_failures: 0,
-            alarms: vec![HealthAlarm::new(code, detail)],
-            refusals: Vec::new(),
-        };
-
+    pub(crate) fn new(reported: Option<&Health>, local_alarm: Option<&Alarm>) -> GroupHealth {
         let mut group = match reported {
-            Ok(Health { voters, current, alarms, refusals }) => {
+            Some(Health { voters, current, alarms, refusals }) => {
                 let mut alarms: Vec<_> = alarms.iter().map(to_wire).collect();
                 if current < voters && alarms.is_empty() {
                     alarms.push(HealthAlarm::new("degraded", DEGRADED));
                 }
-                let refusals = refusals.iter().flatten().map(to_wire).collect();
+                let refusals = refusals.iter().map(to_wire).collect();
                 GroupHealth {
                     copies: *current,
                     tolerated_failures: current.saturating_sub(voters / 2 + 1),
@@ -62,14 +52,14 @@ impl GroupHealth {
                     refusals,
                 }
             }
-            Err(HealthUnknown::NoLeader) => unknown(0, HealthAlarm::NO_LEADER, NO_LEADER),
-            Err(HealthUnknown::OldLeader) => unknown(1, HealthAlarm::OLD_VERSION, OLD_VERSION),
+            None => {
+                let mut refusals = vec![HealthAlarm::new("no-quorum", NO_LEADER)];
+                refusals.extend(local_alarm.and_then(Alarm::to_refusal).as_ref().map(to_wire));
+                let alarms = vec![HealthAlarm::new(HealthAlarm::NO_LEADER, NO_LEADER)];
+                GroupHealth { copies: 0, tolerated_failures: 0, alarms, refusals }
+            }
         };
 
-        if reported == Err(HealthUnknown::NoLeader) {
-            group.refusals.push(HealthAlarm::new("no-quorum", NO_LEADER));
-            group.refusals.extend(local_alarm.and_then(Alarm::to_refusal).as_ref().map(to_wire));
-        }
         if let Some(local_alarm) = local_alarm.map(to_wire)
             && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&local_alarm.code, local_alarm.member))
         {
@@ -123,12 +113,11 @@ mod tests {
     use super::*;
 
     fn group(voters: u32, current: u32) -> GroupHealth {
-        GroupHealth::new(Ok(&Health { voters, current, ..Health::default() }), None)
+        GroupHealth::new(Some(&Health { voters, current, ..Health::default() }), None)
     }
 
     #[test]
     fn the_weakest_group_determines_the_redundancy() {
-        let unknown = |why| GroupHealth::new(Err(why), None);
         for (groups, expected) in [
             (vec![group(1, 1)], (true, 1, 0)),
             (vec![group(2, 2)], (true, 2, 0)),
@@ -137,8 +126,7 @@ mod tests {
             (vec![group(3, 1)], (false, 1, 0)),
             (vec![group(5, 5), group(3, 3)], (true, 3, 1)),
             (vec![group(5, 3), group(3, 3)], (false, 3, 0)),
-            (vec![group(3, 3), unknown(HealthUnknown::NoLeader)], (false, 0, 0)),
-            (vec![group(3, 3), unknown(HealthUnknown::OldLeader)], (false, 1, 0)),
+            (vec![group(3, 3), GroupHealth::new(None, None)], (false, 0, 0)),
         ] {
             let health = combine_health(groups);
             assert_eq!((health.healthy, health.copies, health.tolerated_failures), expected);
@@ -160,8 +148,10 @@ mod tests {
         let local_alarm =
             Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
         for alarms in [Vec::new(), vec![local_alarm.clone()]] {
-            let group =
-                GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms, refusals: None }), Some(&local_alarm));
+            let group = GroupHealth::new(
+                Some(&Health { voters: 3, current: 3, alarms, refusals: Vec::new() }),
+                Some(&local_alarm),
+            );
             assert_eq!(group.alarms, [to_wire(&local_alarm)]);
         }
     }

@@ -4,11 +4,12 @@
 
 use std::fs;
 
-use kvd_cluster::{Client, Links, Outgoing, Purpose};
+use kvd_cluster::{Client, Outgoing, Purpose};
 use kvd_testkit::{Launch, Nodes, RawResponse};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
+use super::connect_as_member;
 use crate::resp::deployments::eventually;
 use crate::rest::support::{ask, request};
 
@@ -53,10 +54,8 @@ pub(super) struct Forwarder(BufReader<Outgoing>);
 
 impl Forwarder {
     pub(super) async fn connect(nodes: &Nodes, term: u64) -> Forwarder {
-        let secret = fs::read(nodes[0].data_dir().join("cluster.secret")).unwrap();
         let purpose = Purpose::Rest(Client { term: Some(term), ..Client::default() });
-        let stream = Links::new(secret.trim_ascii()).unwrap().connect(nodes.peer_address(0), &purpose).await;
-        Forwarder(BufReader::new(stream.unwrap()))
+        Forwarder(BufReader::new(connect_as_member(nodes, &purpose).await))
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) {

@@ -5,9 +5,13 @@ mod changes;
 mod loading;
 mod reads;
 mod round_trips;
+mod termless;
 mod terms;
 mod transfers;
 
+use std::fs;
+
+use kvd_cluster::{Links, Outgoing, Purpose};
 use kvd_testkit::Nodes;
 use kvd_types::{SLOTS, slot};
 
@@ -21,6 +25,17 @@ fn start_cluster(args: &[&str]) -> Nodes {
         eventually(|| open(node).run_line("GET none") == "(nil)");
     }
     nodes
+}
+
+/// Returns the credentials of a member of this cluster.
+fn links_of(nodes: &Nodes) -> Links {
+    let secret = fs::read(nodes[0].data_dir().join("cluster.secret")).unwrap();
+    Links::new(secret.trim_ascii()).unwrap()
+}
+
+/// Connects to the cluster port of the first node, as another member does.
+async fn connect_as_member(nodes: &Nodes, purpose: &Purpose) -> Outgoing {
+    links_of(nodes).connect(nodes.peer_address(0), purpose).await.unwrap()
 }
 
 /// Returns the member ID of each node.

@@ -58,8 +58,7 @@ fn requests_of_level_4_keep_their_bytes() {
         (PeerRequest::Part(Part { index: 3, offset: 7, bytes: None }), "8205 81 820307"),
         (PeerRequest::AllocateId, "8206 80"),
         (PeerRequest::Enter(Enter { id: 6, peer: peer(), level: 4 }), "8207 81 83 06 8163613a31 04"),
-        (PeerRequest::ChangeEntries([("t".to_owned(), None)].into(), None), "8208 81 a1 6174 f6"),
-        (PeerRequest::ChangeEntries([("t".to_owned(), None)].into(), Some(7)), "8208 82 a1 6174 f6 07"),
+        (PeerRequest::ChangeEntries([("t".to_owned(), None)].into(), 7), "8208 82 a1 6174 f6 07"),
         (PeerRequest::Word, "8209 80"),
         (PeerRequest::ReadIndex(TermReport { member: 5, term: 4 }), "820a 81 820504"),
     ]);
@@ -149,8 +148,8 @@ fn messages_of_level_5_keep_their_bytes() {
     check([
         (ResponseBody::Part(part), "8205 81 84 820203 01 4109 81820203"),
         (
-            ResponseBody::Health(Some(Health { voters: 3, current: 2, alarms, refusals: None })),
-            "820d 81 83 03 02 81 84 01 6161 6163 6164",
+            ResponseBody::Health(Some(Health { voters: 3, current: 2, alarms, refusals: Vec::new() })),
+            "820d 81 84 03 02 81 84 01 6161 6163 6164 80",
         ),
     ]);
 

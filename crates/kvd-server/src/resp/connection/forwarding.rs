@@ -223,17 +223,6 @@ impl Connection<'_> {
         Ok(Event::Confirmation)
     }
 
-    /// Hands back a connection that was proxied before all members were upgraded, so that it returns with a term.
-    #[inline]
-    pub(super) fn move_if_term_is_missing(&self) {
-        let session = &self.session;
-        let lacks_term =
-            session.origin.is_some_and(|origin| origin.info.marker.is_some() && origin.info.term.is_none());
-        if lacks_term && session.store.is_some_and(Store::has_keys) && ConnectionState::can_move(session) {
-            self.mobility.must_move.set(true);
-        }
-    }
-
     /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being
     /// handed back.
     #[inline]

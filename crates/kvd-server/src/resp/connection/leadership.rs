@@ -46,34 +46,27 @@ impl Mobility {
     }
 }
 
-/// Returns a proxied connection if this member is its leader, with its state if that has been sent. Otherwise hands the
-/// connection back or refuses it.
+/// Returns a proxied connection and its state, if this member is its leader. Otherwise hands the connection back or refuses it.
 pub(super) async fn accept_proxied(
     server: &ServerState,
     mut stream: Stream,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
-) -> io::Result<Option<(Stream, Option<Box<ConnectionState>>)>> {
-    let Some(member) = server.member() else { return Ok(Some((stream, None))) };
+) -> io::Result<Option<(Stream, Box<ConnectionState>)>> {
+    let (Some(member), Some(marker)) = (server.member(), &info.marker) else { return Ok(None) };
 
-    let mut state = None;
-    let is_leader = match info.term {
-        Some(term) => {
-            state = Some(Box::new(ConnectionState::decode(&kvd_cluster::receive(&mut stream, u32::MAX).await?)?));
-            member.accepts_forwarded(term).await
+    // A member of 0.6 sends neither a term nor a state until it has applied its feature level. It takes the connection back and
+    // tries again. From 0.8 on, close such a connection.
+    if let Some(term) = info.term {
+        let state = ConnectionState::decode(&kvd_cluster::receive(&mut stream, u32::MAX).await?)?;
+        match member.accepts_forwarded(term).await {
+            Ok(true) => return Ok(Some((stream, Box::new(state)))),
+            Ok(false) => {}
+            Err(_) => return proxy::refuse(server, &mut Socket::new(stream, timer, server)).await.map(|()| None),
         }
-        // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
-        None => member.remote_leader(true).await.map(|leader| leader.is_none()),
-    };
-
-    match (is_leader, &info.marker) {
-        (Ok(true), _) => return Ok(Some((stream, state))),
-        (Ok(false), Some(marker)) => {
-            proxy::hand_back(&mut Socket::new(stream, timer, server), marker, None, &[]).await?
-        }
-        (Ok(false), None) => {}
-        (Err(_), _) => proxy::refuse(server, &mut Socket::new(stream, timer, server)).await?,
     }
+
+    proxy::hand_back(&mut Socket::new(stream, timer, server), marker, None, &[]).await?;
     Ok(None)
 }
 

@@ -122,8 +122,8 @@ pub(crate) async fn serve(
     let server = &*service.worker.server;
     let (stream, state) = if info.is_forwarded {
         // Boxed so that this future does not add to the size of every connection.
-        let Some(accepted) = Box::pin(accept_proxied(server, stream, info, timer)).await? else { return Ok(()) };
-        accepted
+        let Some((stream, state)) = Box::pin(accept_proxied(server, stream, info, timer)).await? else { return Ok(()) };
+        (stream, Some(state))
     } else {
         (stream, None)
     };
@@ -398,7 +398,6 @@ impl<'s> Connection<'s> {
                 Box::pin(self.admit()).await;
                 self.session.refresh_store();
             }
-            self.move_if_term_is_missing();
             self.note_move();
             if self.upstream.is_some() && !self.session.is_follower {
                 self.set_upstream(None);

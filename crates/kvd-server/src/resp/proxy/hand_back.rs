@@ -3,8 +3,8 @@
 //! The proxying member does not parse the bytes that it relays. It sends a random *marker* when it connects, which no client can
 //! know, and each of the leader's own messages starts with it.
 //!
-//! A *notice* lets the proxying member take the connection back, unless it has relayed further requests. Only a connection with a
-//! term gets notices. Integers are little-endian.
+//! A *notice* lets the proxying member take the connection back, unless it has relayed further requests. Integers are
+//! little-endian.
 //!
 //! 1. The marker, and `!`.
 //! 2. The length of all requests that the leader has served (8 bytes).
@@ -13,8 +13,8 @@
 //!
 //! A former leader *hands the connection back* after its last response:
 //!
-//! 1. The marker.
-//! 2. The connection's state as CBOR, or null if the proxying member has it already.
+//! 1. A notice with the connection's state, unless it has read no request.
+//! 2. The marker, and a CBOR null.
 //! 3. All requests that it has not executed, including those that arrive until the proxying member closes its side.
 
 use std::io;
@@ -27,9 +27,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use super::state::ConnectionState;
 use crate::resp::session::Session;
 
-/// The byte after the marker of a notice. The CBOR of a state never starts with it.
+/// The byte after the marker of a notice.
 const NOTICE_TAG: u8 = b'!';
 
+/// The byte after the marker of a hand-back.
 const CBOR_NULL: u8 = 0xf6;
 
 /// The served length in a notice that only reports the state, because requests remain.
@@ -123,14 +124,8 @@ pub(crate) async fn hand_back(
     session: Option<&Session<'_>>,
     unexecuted: &[u8],
 ) -> io::Result<()> {
-    let state = session.map_or_else(|| vec![CBOR_NULL], ConnectionState::encode);
-    let gets_notices = session.and_then(|session| session.origin?.info.term).is_some();
-    // A state with a transaction can be long, and only a notice announces its length.
-    let head = if gets_notices {
-        [&notice(marker, NOT_SERVED, &state), marker.as_bytes(), &[CBOR_NULL]].concat()
-    } else {
-        [marker.as_bytes(), &state].concat()
-    };
+    let state_notice = session.map_or_default(|session| notice(marker, NOT_SERVED, &ConnectionState::encode(session)));
+    let head = [&state_notice, marker.as_bytes(), &[CBOR_NULL]].concat();
 
     let (reader, mut writer) = tokio::io::split(socket);
     let mut returned = head.as_slice().chain(unexecuted).chain(reader);

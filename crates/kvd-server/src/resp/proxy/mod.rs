@@ -114,11 +114,6 @@ impl Downstream<'_, '_> {
                 refuse(server, self.socket).await?;
                 Err(io::Error::other("the cluster has no leader"))
             }
-            Opened::Rejected(error) => {
-                self.socket.send(&error, false).await?;
-                self.socket.shutdown().await?;
-                Err(io::Error::other("the leader rejected the client's token or database"))
-            }
         }
     }
 
@@ -128,12 +123,9 @@ impl Downstream<'_, '_> {
         timer.delegate_authentication(!session.login.is_unauthenticated());
         timer.request_begins();
 
-        // A replayed state lacks the reply mode.
-        let mut unsent = BytesMut::from(if leader.term.is_none() { session.replies.restoring_request() } else { b"" });
-        unsent.unsplit(input);
         session.client.info().is_proxied = true;
 
-        let mut relay = Relay::new(marker, timer, unsent, *relayed_bytes);
+        let mut relay = Relay::new(marker, timer, input, *relayed_bytes);
         loop {
             let release_input = || session.charge_input(0, 0);
             let is_served = tokio::select! {

@@ -147,7 +147,8 @@ impl<'a> Relay<'a> {
         }
 
         let mut returned = Output::default();
-        enqueue(&mut returned, &responses.received[responses.marker.0.len()..]);
+        // The requests follow the marker and the byte that identifies a hand-back.
+        enqueue(&mut returned, &responses.received[responses.marker.0.len() + 1..]);
         let (mut from_leader, mut to_leader) = tokio::io::split(leader);
         let receiving = async {
             while timeout(grace, read_step(&mut from_leader, &mut returned)).await?? > 0 {
@@ -160,15 +161,7 @@ impl<'a> Relay<'a> {
         };
         tokio::try_join!(to_leader.shutdown(), receiving)?;
 
-        // This state has no transaction, and so is far shorter than the first piece.
-        let mut decoder = minicbor::Decoder::new(returned.chunk());
-        let state = match decoder.decode().map_err(io::Error::other)? {
-            None => responses.state.as_deref().map(ConnectionState::decode).transpose()?,
-            state => state,
-        };
-        let state_len = decoder.position();
-        returned.advance(state_len);
-
+        let state = responses.state.as_deref().map(ConnectionState::decode).transpose()?;
         returned.append(unsent.into());
         Ok(Some((state, returned)))
     }

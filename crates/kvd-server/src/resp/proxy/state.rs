@@ -46,10 +46,9 @@ pub(crate) struct ConnectionState {
     mutes_replies: bool,
     #[n(8)]
     skips_reply: bool,
-    /// Older members send no transaction, and must not get one.
     #[n(9)]
     transaction: Option<Transaction>,
-    /// `Some(true)` if CLIENT NO-TOUCH is on. Otherwise it is absent, as in the messages of older members.
+    /// `Some(true)` if CLIENT NO-TOUCH is on. Otherwise it is absent.
     #[n(10)]
     is_no_touch: Option<bool>,
 }
@@ -117,16 +116,10 @@ impl ConnectionState {
         session.listener.is_none() && ConnectionState::can_move_transaction(session)
     }
 
-    /// Returns `false` if the session has a transaction that is too large, that the other member would not understand, or whose
-    /// watched revisions may be stale.
+    /// Returns `false` if the session has a transaction that is too large, or whose watched revisions may be stale.
     #[inline]
     pub(crate) fn can_move_transaction(session: &Session<'_>) -> bool {
-        let is_understood = || match session.origin.filter(|origin| origin.info.is_forwarded) {
-            Some(origin) => origin.info.term.is_some(),
-            None => session.server.member().is_some(),
-        };
-        !session.is_in_transaction()
-            || session.has_small_transaction() && !session.watched.is_unconfirmed() && is_understood()
+        !session.is_in_transaction() || session.has_small_transaction() && !session.watched.is_unconfirmed()
     }
 
     pub(super) fn encode(session: &Session<'_>) -> Vec<u8> {
@@ -137,7 +130,7 @@ impl ConnectionState {
         minicbor::decode(bytes).map_err(io::Error::other)
     }
 
-    pub(super) fn of(session: &Session<'_>) -> ConnectionState {
+    fn of(session: &Session<'_>) -> ConnectionState {
         let credentials = session.login.credentials.as_ref();
         let info = session.client.info();
 
@@ -154,41 +147,6 @@ impl ConnectionState {
             transaction: session.is_in_transaction().then(|| Transaction::of(session)),
             is_no_touch: session.is_no_touch.then_some(true),
         }
-    }
-
-    /// Returns the requests that create these settings on a new connection to the leader, except for the reply mode.
-    pub(super) fn requests(&self) -> Vec<u8> {
-        let mut requests = Vec::new();
-        let mut push = |arguments: &[&[u8]]| encode_request(&mut requests, arguments.iter().copied());
-
-        match (&self.user, &self.password) {
-            (Some(user), Some(password)) => push(&[b"AUTH", user, password]),
-            (None, Some(password)) => push(&[b"AUTH", password]),
-            (_, None) => {}
-        }
-        if self.is_resp3 {
-            push(&[b"HELLO", b"3"]);
-        }
-        if !self.library_name.is_empty() {
-            push(&[b"CLIENT", b"SETINFO", b"LIB-NAME", self.library_name.as_bytes()]);
-        }
-        if !self.library_version.is_empty() {
-            push(&[b"CLIENT", b"SETINFO", b"LIB-VER", self.library_version.as_bytes()]);
-        }
-        if self.database != 0 {
-            push(&[b"SELECT", self.database.to_string().as_bytes()]);
-        }
-        if !self.name.is_empty() {
-            push(&[b"CLIENT", b"SETNAME", self.name.as_bytes()]);
-        }
-        if self.is_no_touch == Some(true) {
-            push(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
-        }
-        if self.mutes_replies || self.skips_reply {
-            // An older leader rejects this command. Without the check, it would send replies that the client has turned off.
-            push(&[b"CLIENT", b"REPLY", b"ON"]);
-        }
-        requests
     }
 
     fn credentials(&self) -> Option<Credentials<'_>> {

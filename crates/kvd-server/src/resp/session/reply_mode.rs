@@ -37,13 +37,4 @@ impl Replies {
             self.mode = ReplyMode::Skip;
         }
     }
-
-    /// Returns the request that restores the mode on a connection to the leader.
-    pub(crate) fn restoring_request(&self) -> &'static [u8] {
-        match self.mode {
-            ReplyMode::On => b"",
-            ReplyMode::Off => b"CLIENT REPLY OFF\r\n",
-            ReplyMode::Skip => b"CLIENT REPLY SKIP\r\n",
-        }
-    }
 }

@@ -39,9 +39,9 @@ pub struct Forwarded {
     pub body: Bytes,
     #[n(5)]
     kind: AccessKind,
-    /// The keys to latch. `None` if the sender's version predates prepared locks.
+    /// The keys to latch.
     #[n(6)]
-    pub(crate) locks: Option<LockSet>,
+    pub(crate) locks: LockSet,
     /// The client's identity inside a transaction, used to check that its token is still valid.
     #[n(7)]
     pub sender: Option<WirePrincipal>,
@@ -117,7 +117,7 @@ impl Forwarded {
         }
 
         let method = head.method.clone();
-        Forwarded { principal, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
+        Forwarded { principal, method, uri, headers: Headers(headers), body, kind, locks, sender }
     }
 
     /// Creates the request that begins a subtransaction.
@@ -135,7 +135,7 @@ impl Forwarded {
     /// Creates the request that rolls a subtransaction back. It needs no latch.
     pub fn roll_back(id: TransactionId) -> Forwarded {
         let request = Forwarded::internal(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), AccessKind::Write);
-        Forwarded { locks: Some(LockSet::NONE), ..request }
+        Forwarded { locks: LockSet::NONE, ..request }
     }
 
     fn internal(method: Method, url: String, body: Vec<u8>, kind: AccessKind) -> Forwarded {
@@ -150,7 +150,7 @@ impl Forwarded {
             headers,
             body: body.into(),
             kind,
-            locks: Some(LockSet::Whole),
+            locks: LockSet::Whole,
             sender: None,
         }
     }
@@ -200,7 +200,7 @@ impl Rpc for Forwarded {
     }
 
     fn locks(&self) -> LockSet {
-        self.locks.clone().unwrap_or(LockSet::Whole)
+        self.locks.clone()
     }
 
     fn repetition(&self) -> Repetition {

@@ -49,7 +49,7 @@ pub struct RespBatch {
     /// The ID of the client's ticket. If set, the only request is a blocking command.
     #[n(9)]
     pub ticket: Option<u64>,
-    /// The transactions among the requests, in order. An older node would run their commands separately, and must not get any.
+    /// The transactions among the requests, in order.
     #[n(10)]
     transactions: Option<Vec<BatchTransaction>>,
 }
@@ -104,7 +104,7 @@ pub struct Published {
     pub channel: Bytes,
     #[cbor(n(1), with = "bytes")]
     pub text: Bytes,
-    /// `Some(true)` for SPUBLISH. It is absent for PUBLISH, as in the messages of older versions.
+    /// `Some(true)` for SPUBLISH. It is absent for PUBLISH.
     #[n(2)]
     is_shard: Option<bool>,
 }
