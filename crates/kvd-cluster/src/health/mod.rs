@@ -157,6 +157,8 @@ impl Cluster {
 
         Some(if self.peers.followers.has_lost_log(member.id) {
             lost_log()
+        } else if let Err(refusal) = self.peers.levels.check_supported(member.id) {
+            problem("unsupported-version", refusal.to_string())
         } else if is_absent || member.last_contact.unwrap_or_else(|| leadership.began.elapsed()) >= self.silence() {
             problem("unreachable", "the member does not respond to the leader. Check its process and the network")
         } else if !member.is_voter {

@@ -69,7 +69,7 @@ impl Alarm {
         let code = match &*self.code {
             "disk-full" => "disk",
             "log-failed" => "journal",
-            "unreachable" | "lost-log" | "snapshot-failed" => "no-quorum",
+            "unreachable" | "lost-log" | "snapshot-failed" | "unsupported-version" => "no-quorum",
             _ => return None,
         };
         Some(Alarm { code: code.to_owned(), ..self.clone() })

@@ -156,7 +156,7 @@ impl Cluster {
         let members = self.members();
         let successor = members.iter().find(|member| member.id == id).ok_or(ClusterError::NotLeader)?;
         // The feature level can rise between a member's request to join and its promotion.
-        if !successor.is_voter && self.peers.is_below(id, self.applier.level()) {
+        if !successor.is_voter && self.peers.levels.is_below(id, self.applier.level()) {
             self.remove(id).await?;
             return Err(ClusterError::Members(TOO_OLD.to_owned()));
         }

@@ -83,13 +83,8 @@ impl Peers {
         Peers { transport, clocks, is_removed, levels, followers }
     }
 
-    /// Whether a member has reported a lower feature level. A member that has never responded does not count.
-    pub(crate) fn is_below(&self, member: u64, level: u32) -> bool {
-        self.levels.of(member).is_some_and(|reported| reported < level)
-    }
-
     /// Sends a request to a member and returns its response. Fails on a timeout, if another member responds at that
-    /// address, or if the member has lost its log.
+    /// address, or if the member has lost its log or is too old.
     pub(crate) async fn request(
         &self,
         (to, peer): (u64, &Peer),
@@ -133,6 +128,7 @@ impl Peers {
         }
 
         self.levels.note(member, level);
+        self.levels.check_supported(member)?;
         if matches!(body, ResponseBody::Removed) {
             self.is_removed.send_replace(true);
         }

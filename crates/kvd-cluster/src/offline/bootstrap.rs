@@ -10,7 +10,9 @@ use kvd_journal::{
 };
 use kvd_types::{Epoch, Partitions, Revision};
 
-use crate::protocol::control::{ClusterMetadata, HardState, LEVEL_MIN, LogPosition, Members, Peer, WireVote, to_bytes};
+use crate::protocol::control::{
+    ClusterMetadata, HardState, LogPosition, Members, OLDEST_PEER, Peer, WireVote, to_bytes,
+};
 use crate::protocol::entry::from_log;
 use crate::protocol::layout::Layout;
 use crate::protocol::libraries::LibraryHistory;
@@ -70,8 +72,11 @@ fn bootstrap_with(
     // The first member has the lowest ID. Later members use the index of the log entry that admits them.
     let metadata = ClusterMetadata { now_ms, until_ms: now_ms, members: Members::first(FIRST, peer), ..metadata };
     let revision = engine.last().0.max(1);
-    let metadata =
-        ClusterMetadata { members_at: Some(LogPosition { term: 0, index: revision }), level: LEVEL_MIN, ..metadata };
+    let metadata = ClusterMetadata {
+        members_at: Some(LogPosition { term: 0, index: revision }),
+        level: OLDEST_PEER.level,
+        ..metadata
+    };
 
     engine.make_first_snapshot(&mut worker, metadata.to_bytes(), now_ms)?;
     drop(worker);

@@ -83,6 +83,11 @@ impl Cluster {
                 ResponseBody::Removed
             }
             PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
+                if let Err(refusal) = self.peers.levels.check_supported(candidate.id()) =>
+            {
+                return Err(refusal);
+            }
+            PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
                 if self.peers.followers.has_lost_log(candidate.id()) =>
             {
                 return Err(io::Error::other("the candidate has lost part of its log"));
@@ -182,9 +187,11 @@ impl Cluster {
         Ok(response.into())
     }
 
-    /// Rejects `leader` if a different leader wrote this member's newest entries in the same term, because the two
-    /// leaders' entries would have the same IDs. If a quorum follows `leader`, this member also halts.
+    /// Rejects `leader` if it is too old, or if a different leader wrote this member's newest entries in the same term, because
+    /// the two leaders' entries would have the same IDs. If a quorum follows `leader`, this member also halts.
     pub(crate) fn check_leader(&self, leader: WireVote, has_quorum: bool) -> io::Result<()> {
+        self.peers.levels.check_supported(leader.member)?;
+
         let Some(author) = self.log.leader_of(leader.term).filter(|author| *author != leader.member) else {
             return Ok(());
         };

@@ -59,8 +59,15 @@ pub(crate) enum ControlEntry {
 /// it, and members with a lower level cannot join from then on.
 pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 13 } else { 12 };
 
-/// The feature level that every member supports. A lower stored level counts as this one.
-pub(crate) const LEVEL_MIN: u32 = 12;
+/// A release of kvd, and the feature level that it supports.
+pub(crate) struct Release {
+    pub(crate) version: &'static str,
+    pub(crate) level: u32,
+}
+
+/// The oldest release that can be a peer of this version. A member with a lower level is refused, and a lower stored level counts
+/// as this one. Code that depends on a higher level must name the release that deletes the check.
+pub(crate) const OLDEST_PEER: Release = Release { version: "0.6", level: 12 };
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
@@ -144,7 +151,7 @@ pub(crate) struct ClusterMetadata {
     #[n(6)]
     #[cbor(default)]
     pub(crate) entries: ReplicatedEntries,
-    /// The highest committed feature level. It can be below `LEVEL_MIN` in the data of an earlier release.
+    /// The highest committed feature level. It can be below that of `OLDEST_PEER` in the data of an earlier release.
     #[n(7)]
     #[cbor(default)]
     pub(crate) level: u32,

@@ -226,7 +226,8 @@ pub(crate) struct PeerResponse {
     pub(crate) wall_ms: u64,
     #[n(2)]
     pub(crate) what: ResponseBody,
-    /// The responder's feature level (see [`LEVEL`](crate::protocol::control::LEVEL)). 0 from the earliest version.
+    /// The responder's feature level (see [`LEVEL`](crate::protocol::control::LEVEL)). It is absent in the responses of the
+    /// first release, which must still be decoded to be refused.
     #[n(3)]
     #[cbor(default)]
     pub(crate) level: u32,

@@ -36,7 +36,7 @@ use self::proposals::SealedGroup;
 use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
 use crate::protocol::control::{
-    ClusterMetadata, ControlEntry, LEVEL_MIN, LeadershipStart, LogPosition, Members, RaftBatch, apply_mark,
+    ClusterMetadata, ControlEntry, LeadershipStart, LogPosition, Members, OLDEST_PEER, RaftBatch, apply_mark,
 };
 use crate::protocol::divergence::check_opening;
 use crate::protocol::halt::Halt;
@@ -193,7 +193,7 @@ impl LogApplier {
 
     /// Returns the feature level that all members support.
     pub(crate) fn level(&self) -> u32 {
-        self.stored_level().max(LEVEL_MIN)
+        self.stored_level().max(OLDEST_PEER.level)
     }
 
     /// Returns the highest feature level in the applied entries.

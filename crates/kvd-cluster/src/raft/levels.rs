@@ -1,17 +1,21 @@
 //! Negotiates the cluster's feature level. A new kind of log entry is written only once every member, including any
 //! that is down, can read it. The leader commits the lowest level that the members report.
 //!
+//! Members below the level of [`OLDEST_PEER`] are refused. Only responses carry a level, so a member refuses the requests of
+//! another one from its first response on. A follower polls all voters, and a candidate asks them for their votes.
+//!
 //! A partition's level never exceeds the level of the node group. Any node can coordinate a request for the partition or
 //! receive its next replica, so all nodes must understand its data.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::protocol::control::{ControlEntry, LEVEL, LEVEL_MIN};
+use crate::protocol::control::{ControlEntry, LEVEL, OLDEST_PEER};
 use crate::protocol::types::Proposal;
 use crate::raft::applier::LogApplier;
 use crate::raft::heartbeats::Heartbeats;
@@ -30,8 +34,26 @@ impl Levels {
         self.0.send_if_modified(|levels| levels.insert(member, level) != Some(level));
     }
 
-    pub(crate) fn of(&self, member: u64) -> Option<u32> {
+    fn of(&self, member: u64) -> Option<u32> {
         self.0.borrow().get(&member).copied()
+    }
+
+    /// Whether a member has reported a lower feature level. A member that has never responded does not count.
+    pub(crate) fn is_below(&self, member: u64, level: u32) -> bool {
+        self.of(member).is_some_and(|reported| reported < level)
+    }
+
+    /// Fails with the step to take if a member has reported that it is older than [`OLDEST_PEER`].
+    pub(crate) fn check_supported(&self, member: u64) -> io::Result<()> {
+        if !self.is_below(member, OLDEST_PEER.level) {
+            return Ok(());
+        }
+
+        let version = OLDEST_PEER.version;
+        Err(io::Error::other(format!(
+            "member {member} runs a version of kvd before {version}, which cannot be in a cluster with this version. Upgrade \
+             that member to {version} or later"
+        )))
     }
 
     /// Forgets the reports below `level`.
@@ -41,7 +63,7 @@ impl Levels {
 
     /// Returns the `members` that have reported a level below `level`.
     fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
-        members.filter(|member| self.of(*member).is_some_and(|reported| reported < level)).collect()
+        members.filter(|member| self.is_below(*member, level)).collect()
     }
 
     /// Returns the highest level that all `members` support, or 0 if any of them has not reported one.
@@ -77,19 +99,20 @@ pub(crate) async fn agree(
         }
 
         let older = levels.below(members.ids(), agreed_level);
-        if older != warned_about && !older.is_empty() {
-            warn!(
-                ?older,
-                "these members were downgraded to an older kvd and may stop replicating; install this version on \
-                 them"
-            );
+        for member in older.iter().filter(|member| !warned_about.contains(*member)) {
+            match levels.check_supported(*member) {
+                Ok(()) => {
+                    warn!(member, "the member was downgraded and may stop replicating; install this version on it")
+                }
+                Err(refusal) => warn!("{refusal}"),
+            }
         }
         warned_about = older;
 
         let common_level = levels.of_all(members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
         // Members of 0.6 restrict themselves to the stored level, so the leader commits the minimum without waiting for
         // reports. From 0.8 on, it only has to exceed `agreed_level`.
-        let common_level = common_level.max(LEVEL_MIN);
+        let common_level = common_level.max(OLDEST_PEER.level);
         if leaderships.borrow_and_update().is_some() && common_level > applier.stored_level() {
             for entry in level_entries(common_level) {
                 heartbeats.prepare_write().await;

@@ -6,6 +6,7 @@ mod network;
 mod overlap;
 mod recovery;
 mod time;
+mod versions;
 
 use kvd_testkit::disk::SimDisk;
 use kvd_types::Revision;

@@ -34,6 +34,8 @@ struct State {
     latest: HashMap<(u64, u64, Kind), oneshot::Receiver<()>>,
     /// The size of all appends that were sent on replication connections.
     appended_bytes: usize,
+    /// The feature levels that replace those in the responses of members.
+    levels: BTreeMap<u64, u8>,
     random: SmallRng,
 }
 
@@ -51,6 +53,7 @@ impl Network {
             slow: None,
             latest: HashMap::new(),
             appended_bytes: 0,
+            levels: BTreeMap::new(),
             random,
         })))
     }
@@ -94,6 +97,11 @@ impl Network {
     /// Delays the messages to and from one member further.
     pub(crate) fn slow_down(&self, id: u64, one_way: Duration) {
         self.state().slow = Some((id, one_way));
+    }
+
+    /// Makes member `id` report this feature level, which must be below 24.
+    pub(crate) fn set_level(&self, id: u64, level: u8) {
+        self.state().levels.insert(id, level);
     }
 
     pub(crate) fn appended_bytes(&self) -> usize {
@@ -155,7 +163,10 @@ impl Network {
 
         let response = handling.await;
         self.pass(to, from).await;
-        Ok(response)
+        Ok(match self.state().levels.get(&to) {
+            Some(level) => with_level(&response, *level),
+            None => response,
+        })
     }
 
     /// Waits for a message to be delivered. Never returns if the message is lost.
@@ -173,6 +184,19 @@ impl State {
         let delay_us = self.delay.as_micros() as u64;
         if self.random.random_ratio(1, 8) { self.random.random_range(0..=delay_us) } else { 0 }
     }
+}
+
+/// Replaces the feature level of a response, which is its fourth field.
+fn with_level(response: &[u8], level: u8) -> Bytes {
+    let mut decoder = minicbor::Decoder::new(response);
+    decoder.array().unwrap();
+    for _ in 0..3 {
+        decoder.skip().unwrap();
+    }
+
+    let mut changed = response.to_vec();
+    changed[decoder.position()] = level;
+    changed.into()
 }
 
 pub(crate) fn address(id: u64) -> String {
