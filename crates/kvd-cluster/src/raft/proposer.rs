@@ -6,7 +6,6 @@
 //! - A batch is proposed only after Raft has appended the previous one, and only in the term of the leadership.
 //! - If a batch fails or misses its deadline, the leader steps down, which discards all later batches too.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -61,6 +60,24 @@ fn commit_timeout(proposals: &[Proposal]) -> Duration {
     COMMIT_TIMEOUT + Duration::from_secs(bytes / COMMIT_BYTES_PER_SECOND)
 }
 
+/// What the leader does after a step of the proposer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+enum Verdict {
+    Continue,
+    StepDown,
+}
+
+/// What ends a wait while batches are in flight.
+enum Event {
+    /// The oldest batch has ended.
+    Finished(Finished),
+    /// More commits are queued, or the queued ones may now be proposed.
+    Commits,
+    /// The polling interval has passed, or this member's role in Raft has changed.
+    Poll,
+}
+
 struct Proposer {
     applier: Arc<LogApplier>,
     engine: Engine,
@@ -73,8 +90,6 @@ struct Proposer {
     batches: Rounds<BoxFuture<'static, bool>>,
     /// The applier's generation in which `batches` has measured the round trip.
     generation: u64,
-    /// The time limit of each batch in flight, oldest first.
-    timeouts: VecDeque<Duration>,
     /// The last entry of the newest batch in flight.
     newest: Option<Proposal>,
     wakeups: Wakeups,
@@ -108,7 +123,6 @@ pub(crate) fn spawn(
         checked: Instant::now(),
         batches: Rounds::default(),
         generation: 0,
-        timeouts: VecDeque::new(),
         newest: None,
         wakeups: Wakeups { timer: Box::pin(next_tick(POLL_INTERVAL)), roles: Some(roles) },
     };
@@ -120,14 +134,14 @@ impl Proposer {
         loop {
             if self.applier.current_leadership().is_none() {
                 self.follow().await;
-            } else if !self.lead().await {
+            } else if self.lead().await == Verdict::StepDown {
                 self.applier.step_down();
             }
         }
     }
 
-    /// Waits for commits, and replicates batches until none is in flight. Returns `false` if the leader must step down.
-    async fn lead(&mut self) -> bool {
+    /// Waits for commits, and replicates batches until none is in flight.
+    async fn lead(&mut self) -> Verdict {
         let interval = if self.heartbeats.is_quiescent() { IDLE_POLL_INTERVAL } else { self.poll_interval() };
         let is_woken = self.applier.time.needs_entry()
             || self.wakeups.wait(self.engine.commits_queued(1), interval).await.is_some();
@@ -136,13 +150,14 @@ impl Proposer {
         // Most ticks only advance the clock.
         let is_tick = !is_woken && self.wakeups.timer.is_elapsed() && self.checked.elapsed() < QUORUM_POLL_INTERVAL / 2;
         if is_tick && !self.applier.time.needs_entry() {
-            return true;
+            return Verdict::Continue;
         }
 
         self.checked = Instant::now();
         match self.next_batch().await {
             Some(proposals) => self.replicate(proposals).await,
-            None => self.heartbeats.has_quorum() && self.applier.time.waited() <= COMMIT_TIMEOUT,
+            None if self.heartbeats.has_quorum() && self.applier.time.waited() <= COMMIT_TIMEOUT => Verdict::Continue,
+            None => Verdict::StepDown,
         }
     }
 
@@ -154,7 +169,7 @@ impl Proposer {
         {
             // The leadership period begins when this entry is applied.
             let entry = self.applier.prepare_leadership(awaited);
-            if !self.replicate(vec![Proposal::new(entry.entry([]), None)]).await {
+            if self.replicate(vec![Proposal::new(entry.entry([]), None)]).await == Verdict::StepDown {
                 self.applier.step_down();
             }
         }
@@ -184,9 +199,9 @@ impl Proposer {
         if self.engine.unsealed_commits() >= MANY_COMMITS { offload(collect) } else { collect() }
     }
 
-    /// Proposes a batch, and further ones that overlap it, until none is in flight. Returns whether all of them committed and
-    /// took effect.
-    async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
+    /// Proposes a batch, and further ones that overlap it, until none is in flight. The leader continues only if all of them
+    /// commit and take effect.
+    async fn replicate(&mut self, proposals: Vec<Proposal>) -> Verdict {
         // The distance to a quorum depends on the members.
         let generation = self.applier.generation();
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -196,19 +211,18 @@ impl Proposer {
         let load = Arc::clone(&self.load);
         let _in_flight = load.begin();
 
-        let mut is_healthy = self.propose(proposals).await;
-        while is_healthy && self.batches.count() > 0 {
-            is_healthy = self.advance().await;
+        let mut verdict = self.propose(proposals).await;
+        while verdict == Verdict::Continue && self.batches.count() > 0 {
+            verdict = self.advance().await;
         }
 
         self.batches.clear();
-        self.timeouts.clear();
         self.newest = None;
-        is_healthy
+        verdict
     }
 
-    /// Passes a batch to Raft. Returns `false` if Raft has stopped.
-    async fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
+    /// Passes a batch to Raft.
+    async fn propose(&mut self, proposals: Vec<Proposal>) -> Verdict {
         let leadership = self.applier.current_leadership();
         // Time grants must not count as use, or a group with expiring keys would never become quiescent.
         if leadership.is_some() && !self.applier.has_invisible_commits() {
@@ -227,28 +241,28 @@ impl Proposer {
                 in_term(0)
             }
             Some(leadership) => in_term(leadership.term),
-            None if is_overlapping => return false,
+            None if is_overlapping => return Verdict::StepDown,
             None => WriteOption::default(),
         };
 
-        self.timeouts.push_back(commit_timeout(&proposals));
+        let timeout = commit_timeout(&proposals);
         self.newest = proposals.last().cloned();
         match self.raft.client_write_many(proposals, option).await {
-            Ok(written) => self.batches.start(Box::pin(wait_committed(written))),
+            Ok(written) => self.batches.start_with_timeout(Box::pin(wait_committed(written)), timeout),
             Err(error) => {
                 debug!("a batch was rejected: {error}");
-                return false;
+                return Verdict::StepDown;
             }
         }
 
         if is_overlapping {
             (self.settings.on_overlap)();
         }
-        true
+        Verdict::Continue
     }
 
-    /// Proposes the next batch if it is due, and otherwise waits for an event. Returns `false` if a batch has failed.
-    async fn advance(&mut self) -> bool {
+    /// Proposes the next batch if it is due, and otherwise waits for an event.
+    async fn advance(&mut self) -> Verdict {
         let may_overlap = self.batches.can_overlap() && self.applier.may_overlap();
         let queued = if may_overlap { self.engine.unsealed_commits() } else { 0 };
         let is_due = queued > 0 && self.batches.may_start();
@@ -267,43 +281,40 @@ impl Proposer {
         let event = async {
             tokio::select! {
                 biased;
-                finished = self.batches.next(queued > 0 && !is_due) => finished,
-                () = self.engine.commits_queued(awaited), if may_overlap => None,
+                finished = self.batches.next(queued > 0 && !is_due) => finished.map_or(Event::Commits, Event::Finished),
+                () = self.engine.commits_queued(awaited), if may_overlap => Event::Commits,
             }
         };
 
-        match self.wakeups.wait(event, interval).await {
-            Some(Some(finished)) => self.finish(&finished),
-            Some(None) => true,
-            None => self.check_progress(),
+        match self.wakeups.wait(event, interval).await.unwrap_or(Event::Poll) {
+            Event::Finished(finished) => self.finish(&finished),
+            Event::Commits => Verdict::Continue,
+            Event::Poll => self.check_progress(),
         }
     }
 
-    /// Records the end of the oldest batch, and returns whether the leader may continue.
-    fn finish(&mut self, finished: &Finished) -> bool {
-        let timeout = self.timeouts.pop_front().expect("each batch has a time limit");
+    /// Records the end of the oldest batch.
+    fn finish(&self, finished: &Finished) -> Verdict {
         if !finished.has_succeeded {
-            return false;
+            return Verdict::StepDown;
         }
 
         (self.settings.on_commit)(finished.took);
-        self.applier.time.waited() <= timeout
+        if self.applier.time.waited() <= finished.timeout { Verdict::Continue } else { Verdict::StepDown }
     }
 
-    /// Returns whether the oldest batch can still commit in time. No later batch is due earlier, because none follows a large
-    /// one.
-    fn check_progress(&self) -> bool {
-        let timeout = self.timeouts[0];
-        if self.batches.oldest_start().is_some_and(|start| start.elapsed() > timeout) {
+    /// Checks that the oldest batch can still commit in time. No later batch is due earlier, because none follows a large one.
+    fn check_progress(&self) -> Verdict {
+        if let Some(timeout) = self.batches.exceeded_timeout() {
             warn!(parent: &self.applier.span, "no quorum has stored an entry within {timeout:?}");
-            return false;
+            return Verdict::StepDown;
+        }
+        if !self.heartbeats.has_quorum() {
+            return Verdict::StepDown;
         }
 
-        let has_quorum = self.heartbeats.has_quorum();
-        if has_quorum {
-            self.applier.time.tick();
-        }
-        has_quorum
+        self.applier.time.tick();
+        Verdict::Continue
     }
 }
 

@@ -33,8 +33,8 @@ const SAMPLING_PERIOD: Duration = Duration::from_secs(1);
 /// The rounds in flight. Each is a future that returns whether it has succeeded, and that runs only during [`Rounds::next`].
 pub struct Rounds<F: Future> {
     in_flight: FuturesOrdered<F>,
-    /// The start of each round in flight, oldest first.
-    starts: VecDeque<Instant>,
+    /// The timing of each round in flight, oldest first.
+    timings: VecDeque<Timing>,
     /// The smoothed duration of a round.
     latency: Duration,
     /// The shortest sample since the members last moved apart.
@@ -45,10 +45,18 @@ pub struct Rounds<F: Future> {
     timer: Pin<Box<Sleep>>,
 }
 
+/// The start of a round, and the time after it at which the round misses its deadline.
+struct Timing {
+    start: Instant,
+    timeout: Duration,
+}
+
 /// The outcome of a round.
 pub struct Finished {
     pub has_succeeded: bool,
     pub took: Duration,
+    /// How long the round was allowed to take.
+    pub timeout: Duration,
 }
 
 impl<F: Future<Output = bool>> Default for Rounds<F> {
@@ -56,7 +64,7 @@ impl<F: Future<Output = bool>> Default for Rounds<F> {
         let now = Instant::now();
         Rounds {
             in_flight: FuturesOrdered::new(),
-            starts: VecDeque::new(),
+            timings: VecDeque::new(),
             latency: Duration::ZERO,
             round_trip: Duration::MAX,
             recent_round_trip: Duration::MAX,
@@ -69,17 +77,23 @@ impl<F: Future<Output = bool>> Default for Rounds<F> {
 impl<F: Future<Output = bool>> Rounds<F> {
     /// Returns the number of rounds in flight.
     pub fn count(&self) -> usize {
-        self.starts.len()
+        self.timings.len()
     }
 
     /// Returns when the oldest round in flight has started.
     pub fn oldest_start(&self) -> Option<Instant> {
-        self.starts.front().copied()
+        self.timings.front().map(|timing| timing.start)
+    }
+
+    /// Returns the timeout of the oldest round in flight, if that round has missed its deadline.
+    pub(crate) fn exceeded_timeout(&self) -> Option<Duration> {
+        let Timing { start, timeout } = self.timings.front()?;
+        (start.elapsed() > *timeout).then_some(*timeout)
     }
 
     /// Returns whether a round may start now.
     pub fn may_start(&self) -> bool {
-        self.starts.is_empty() || self.next_start().is_some_and(|start| start <= Instant::now())
+        self.timings.is_empty() || self.next_start().is_some_and(|start| start <= Instant::now())
     }
 
     /// Returns whether another round can start before one of those in flight ends.
@@ -88,7 +102,7 @@ impl<F: Future<Output = bool>> Rounds<F> {
     }
 
     fn next_start(&self) -> Option<Instant> {
-        let newest_start = *self.starts.back().filter(|_| self.count() < ROUNDS_MAX)?;
+        let newest_start = self.timings.back().filter(|_| self.count() < ROUNDS_MAX)?.start;
         let processing = self.latency.saturating_sub(self.round_trip);
         if self.round_trip < SPACING_MIN || self.round_trip == Duration::MAX || processing / 2 > self.round_trip {
             return None;
@@ -98,15 +112,21 @@ impl<F: Future<Output = bool>> Rounds<F> {
         Some(newest_start + spacing)
     }
 
+    /// Starts a round that has no deadline.
     pub fn start(&mut self, round: F) {
+        self.start_with_timeout(round, Duration::MAX);
+    }
+
+    /// Starts a round whose deadline is `timeout` from now. The owner must poll [`exceeded_timeout`](Rounds::exceeded_timeout).
+    pub(crate) fn start_with_timeout(&mut self, round: F, timeout: Duration) {
         self.in_flight.push_back(round);
-        self.starts.push_back(Instant::now());
+        self.timings.push_back(Timing { start: Instant::now(), timeout });
     }
 
     /// Abandons all rounds in flight.
     pub fn clear(&mut self) {
         self.in_flight = FuturesOrdered::new();
-        self.starts.clear();
+        self.timings.clear();
     }
 
     /// Waits until the oldest round ends. If callers are waiting, it also returns `None` once another round may start. This is
@@ -129,14 +149,15 @@ impl<F: Future<Output = bool>> Rounds<F> {
     }
 
     fn finish(&mut self, has_succeeded: bool) -> Finished {
-        let took = self.starts.pop_front().expect("each round has a start").elapsed();
+        let Timing { start, timeout } = self.timings.pop_front().expect("each round has a start");
+        let took = start.elapsed();
         if has_succeeded {
             // One stalled round must not stop the overlap for long.
             let sample = took.min(2 * self.latency);
             self.latency = if self.latency.is_zero() { took } else { (7 * self.latency + sample) / 8 };
             self.note_round_trip(took);
         }
-        Finished { has_succeeded, took }
+        Finished { has_succeeded, took, timeout }
     }
 
     /// Records an upper bound of the round trip time. Rounds that also wait for disks need such samples from other requests.
@@ -206,6 +227,20 @@ mod tests {
             let most = most_in_flight(&mut Rounds::default(), round_trip, duration).await;
             assert_eq!(most, expected, "rounds of {duration:?} with a round trip of {round_trip:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_round_has_its_own_deadline() {
+        let second = Duration::from_secs(1);
+        let mut rounds = Rounds::default();
+        rounds.start_with_timeout(round(2 * second), 3 * second);
+        rounds.start_with_timeout(round(9 * second), 4 * second);
+
+        assert_eq!(rounds.next(false).await.unwrap().timeout, 3 * second);
+        tokio::time::advance(2 * second).await;
+        assert_eq!(rounds.exceeded_timeout(), None);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert_eq!(rounds.exceeded_timeout(), Some(4 * second));
     }
 
     #[tokio::test(start_paused = true)]

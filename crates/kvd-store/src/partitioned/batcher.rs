@@ -85,7 +85,7 @@ impl<B: Batch> Batcher<B> {
             tokio::select! {
                 biased;
                 finished = rounds.next(has_requests) => {
-                    if let Some(Finished { has_succeeded, took }) = finished {
+                    if let Some(Finished { has_succeeded, took, .. }) = finished {
                         self.note_round_trip(if has_succeeded { took } else { FAILED_ROUND_TRIP });
                     }
                 }
