@@ -114,7 +114,7 @@ cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or 
 	@$(call chosen-runs,$(LIGHT_RUNS)) | $(call run-faults,$(JOBS)); light=$$?; \
 		$(call chosen-runs,$(HEAVY_RUNS)) | $(call run-faults,1) && exit $$light
 
-cluster-upgrade: has-ip has-tc has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first version with clusters, and to a simulated next one
+cluster-upgrade: has-ip has-tc has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, and to a simulated next one
 	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
 		RTT_MS='$(RTT_MS)' bash dist/try-upgrade.sh $(TARGET_DIR)
 

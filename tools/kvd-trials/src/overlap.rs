@@ -13,7 +13,6 @@ use crate::time::pass;
 
 const ALL_METRIC: &str = "kvd_raft_commit_duration_seconds_count";
 
-/// Versions up to 0.5.0 lack this metric.
 const OVERLAPPING_METRIC: &str = "kvd_raft_overlapping_batches_total";
 
 /// The smallest share of the batches that must overlap in a run with a delay.
@@ -24,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time after which a poll of a paused or isolated member is abandoned.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The numbers of batches that members have proposed. They include only the members that report both numbers.
+/// The numbers of batches that members have proposed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Batches {
     pub(crate) all: u64,
@@ -32,8 +31,8 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
-    /// Returns a member's counters, or `None` if its version does not count overlapping batches.
-    pub(crate) fn of_member(member: Ipv4Addr) -> io::Result<Option<Batches>> {
+    /// Returns a member's counters.
+    pub(crate) fn of_member(member: Ipv4Addr) -> io::Result<Batches> {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from((member, 7480)), POLL_TIMEOUT)?;
         stream.set_read_timeout(Some(POLL_TIMEOUT))?;
         stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {member}\r\nConnection: close\r\n\r\n").as_bytes())?;
@@ -42,7 +41,7 @@ impl Batches {
         if !response.starts_with("HTTP/1.1 200") {
             return Err(io::Error::other(format!("expected metrics, found {:?}", response.lines().next())));
         }
-        Ok(Batches::parse(&response))
+        Batches::parse(&response).ok_or_else(|| io::Error::other(format!("expected {OVERLAPPING_METRIC} in /metrics")))
     }
 
     fn parse(metrics: &str) -> Option<Batches> {
@@ -71,7 +70,7 @@ impl Batches {
                 "expected at least {PERCENT_MIN}% of the batches to overlap, found {} of {}",
                 self.overlapping, self.all
             )),
-            None => Err(format!("expected {OVERLAPPING_METRIC} in /metrics; test an older version without a delay")),
+            None => Err("no member has reported a batch".to_owned()),
         }
     }
 }
@@ -90,7 +89,7 @@ pub(crate) fn count(context: &RoundContext, member: Ipv4Addr) -> Batches {
 
     while !context.is_over() {
         // A member does not respond while it is down or paused.
-        if let Ok(Some(current)) = Batches::of_member(member) {
+        if let Ok(current) = Batches::of_member(member) {
             total += current.since(previous.unwrap_or(current));
             previous = Some(current);
         }
@@ -104,12 +103,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_version_has_no_counters() {
-        let older = format!("{ALL_METRIC} 40\n");
-        let newer = format!("{older}# TYPE {OVERLAPPING_METRIC} counter\n{OVERLAPPING_METRIC} 30\n");
+    fn both_counters_are_parsed() {
+        let partial = format!("{ALL_METRIC} 40\n");
+        let complete = format!("{partial}# TYPE {OVERLAPPING_METRIC} counter\n{OVERLAPPING_METRIC} 30\n");
 
-        assert_eq!(Batches::parse(&older), None);
-        assert_eq!(Batches::parse(&newer), Some(Batches { all: 40, overlapping: 30 }));
+        assert_eq!(Batches::parse(&partial), None);
+        assert_eq!(Batches::parse(&complete), Some(Batches { all: 40, overlapping: 30 }));
     }
 
     #[test]

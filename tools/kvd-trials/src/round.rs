@@ -12,8 +12,8 @@ use kvd_testkit::history::{Record, linearizable, merge, serializable};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
-    RESPONSE_MAX, RoundContext, Threads, across, batching, conditions, expiry, functions, jobs, join, locks, registers,
-    scripts, transactions, writes,
+    CLOCK_TICK, RESPONSE_MAX, RoundContext, Threads, across, batching, conditions, expiry, functions, jobs, join,
+    locks, registers, scripts, transactions, writes,
 };
 use crate::group::Group;
 use crate::overlap::{self, Batches};
@@ -33,18 +33,6 @@ const SELDOM_OF_NODE: usize = 4;
 
 /// The ID of the first infrequent reader, which is above the IDs of all other clients.
 const FIRST_SELDOM: u32 = 1_000_000;
-
-/// Requests that only some rounds include.
-#[derive(Clone, Copy)]
-pub(crate) struct OptionalWorkloads {
-    pub(crate) has_scripts: bool,
-    pub(crate) has_jobs: bool,
-    /// Whether clients use a hot key, renewed TTLs and large values.
-    pub(crate) has_batching: bool,
-    /// Whether clients of a partitioned database also export and delete by prefix. Such a request locks every partition
-    /// until all partitions have responded.
-    pub(crate) holds_all: bool,
-}
 
 /// The statistics of a round.
 #[derive(Default)]
@@ -108,10 +96,13 @@ impl std::fmt::Display for Outcome {
 
 /// Runs the clients while `fault` is injected and until the cluster regains full redundancy. Returns the round's
 /// statistics and the first violation, if any.
+///
+/// With `holds_all`, clients of a partitioned database also export and delete by prefix. Such a request locks every partition
+/// until all partitions have responded.
 pub(crate) fn during(
     group: &Group,
     context: &Arc<RoundContext>,
-    OptionalWorkloads { has_scripts, has_jobs, has_batching, holds_all }: OptionalWorkloads,
+    holds_all: bool,
     fault: impl FnOnce() -> Result<(), String>,
 ) -> (Outcome, Result<(), String>) {
     let is_kvd = group.system == System::Kvd;
@@ -120,14 +111,11 @@ pub(crate) fn during(
         context.partitions.map_or(Ok(()), |_| across::open(context))?;
         let watcher = is_kvd.then(|| Watcher::begin(context)).transpose()?;
         let writers: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(context, 10 + id))).collect();
-        let partition_clients: Vec<_> = context
-            .active
-            .iter()
-            .map(|partition| PartitionClients::begin(scope, context, *partition, has_scripts, has_jobs))
-            .collect();
+        let partition_clients: Vec<_> =
+            context.active.iter().map(|partition| PartitionClients::begin(scope, context, *partition)).collect();
         let across = context.partitions.map(|_| scope.spawn(move || across::ask(context, holds_all)));
-        let library_client = has_scripts.then(|| scope.spawn(move || functions::ask(context)));
-        let batching = has_batching.then(|| scope.spawn(move || batching::ask(context)));
+        let library_client = is_kvd.then(|| scope.spawn(move || functions::ask(context)));
+        let batching = is_kvd.then(|| scope.spawn(move || batching::ask(context)));
         let polled = group.addresses().into_iter().filter(|_| is_kvd);
         let batch_counters = Vec::from_iter(polled.map(|member| scope.spawn(move || overlap::count(context, member))));
 
@@ -175,7 +163,7 @@ pub(crate) fn during(
             let watched = watched.as_ref().map(|watched| &watched[partition]);
             let located =
                 |flaw| if context.partitions.is_some() { format!("partition {partition}: {flaw}") } else { flaw };
-            if has_jobs {
+            if is_kvd {
                 outcome.jobs += jobs::check(context, partition, &results.jobs).map_err(located)?;
             }
             let (counts, locks) = results.check(context, partition, watched).map_err(located)?;
@@ -223,13 +211,7 @@ struct PartitionResults {
 }
 
 impl<'scope> PartitionClients<'scope> {
-    fn begin(
-        scope: &'scope Scope<'scope, '_>,
-        context: &'scope RoundContext,
-        partition: usize,
-        has_scripts: bool,
-        has_jobs: bool,
-    ) -> Self {
+    fn begin(scope: &'scope Scope<'scope, '_>, context: &'scope RoundContext, partition: usize) -> Self {
         let count = if context.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
         let ids = |kind: u32, is_enabled: bool| {
             let count = if is_enabled { count } else { 0 };
@@ -255,10 +237,10 @@ impl<'scope> PartitionClients<'scope> {
                 .collect(),
             expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(context, partition, id))).collect(),
             locks: ids(7, is_kvd).map(|id| scope.spawn(move || locks::compete(context, partition, id))).collect(),
-            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(context, partition, id))).collect(),
-            jobs: ids(8, has_jobs)
+            scripts: ids(6, is_kvd).map(|id| scope.spawn(move || scripts::ask(context, partition, id))).collect(),
+            jobs: ids(8, is_kvd)
                 .map(|id| scope.spawn(move || jobs::produce(context, partition, id)))
-                .chain(ids(9, has_jobs).map(|id| scope.spawn(move || jobs::work(context, partition, id))))
+                .chain(ids(9, is_kvd).map(|id| scope.spawn(move || jobs::work(context, partition, id))))
                 .collect(),
         }
     }
@@ -299,7 +281,7 @@ impl PartitionResults {
         partition: usize,
         watched: Option<&watches::Delivered>,
     ) -> Result<(usize, usize), String> {
-        locks::check(&self.locks, context.expiry_tolerance)?;
+        locks::check(&self.locks, CLOCK_TICK)?;
         self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;
         watched.map_or(Ok(()), |delivered| watches::check(context, partition, delivered, &self.conditions))?;
         linearizable::check(&self.registers).map_err(|violation| violation.to_string())?;

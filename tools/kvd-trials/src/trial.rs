@@ -19,7 +19,7 @@ use crate::lab::Lab;
 use crate::logs::Logs;
 use crate::overlap::Batches;
 use crate::preload;
-use crate::round::{OptionalWorkloads, Outcome, during};
+use crate::round::{Outcome, during};
 use crate::summary::{self, Run};
 use crate::systems::{Setup, System};
 use crate::time::pass;
@@ -256,9 +256,8 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
     // If the link between two leaders is cut, one cannot release the locks of the other until the link is repaired.
     let holds_all = is_quick && !matches!(fault, Fault::NoQuorum | Fault::SlowFollower | Fault::Bridge);
     let context = Arc::new(context);
-    let workloads = OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, has_batching: is_kvd, holds_all };
 
-    let (outcome, checked) = during(group, &context, workloads, || {
+    let (outcome, checked) = during(group, &context, holds_all, || {
         let mut injection = Injection { group, context: &context, random, target };
         let injected = injection.run(fault);
         target = injection.target;

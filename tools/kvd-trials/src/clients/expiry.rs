@@ -7,7 +7,7 @@ use kvd_client::{Key, Set, Ttl};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::RoundContext;
+use super::{CLOCK_TICK, RoundContext};
 use crate::time::pass;
 
 /// The maximum delay of a key's expiry. It is measured from the deadline or from the end of the last outage, whichever
@@ -73,7 +73,7 @@ pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Result<u
                     context.note_failure(&error);
                     client = context.rest(&[context.any(&mut random)]);
                 }
-                Ok(None) if Instant::now() + context.expiry_tolerance < earliest => {
+                Ok(None) if Instant::now() + CLOCK_TICK < earliest => {
                     return Err(format!(
                         "a key expired early: its TTL is {ttl:?}, but it was gone after {:?}",
                         requested_at.elapsed()

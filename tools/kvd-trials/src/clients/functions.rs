@@ -23,9 +23,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 const CALLS_PER_LOAD: usize = 4;
 
-/// Parts of the errors of a member or a cluster that is too old for functions, in lower case.
-const UNSUPPORTED: [&str; 3] = ["unknown command", "not support", "until all members support"];
-
 /// The versions that a call may return.
 #[derive(Default)]
 pub(crate) struct Versions {
@@ -36,11 +33,6 @@ pub(crate) struct Versions {
 /// Returns the name of the round's library and of its function. A delayed load of an earlier round cannot replace it.
 fn name(context: &RoundContext) -> String {
     format!("round_{}", context.prefix.trim_end_matches('/'))
-}
-
-fn is_unsupported(failure: &Failure) -> bool {
-    let (Failure::Refused(text) | Failure::Unknown(text)) = failure;
-    UNSUPPORTED.iter().any(|part| text.to_ascii_lowercase().contains(part))
 }
 
 /// Loads and calls until the run is over. Fails if a call returns a wrong version.
@@ -54,7 +46,6 @@ pub(crate) fn ask(context: &RoundContext) -> Result<Versions, String> {
         pass(PAUSE);
         match load(context, context.any(&mut random), version) {
             Ok(()) => versions.acknowledged = Some(version),
-            Err(failure) if is_unsupported(&failure) => {}
             Err(failure) => {
                 context.note_failure(&failure);
                 versions.unknown.extend(matches!(failure, Failure::Unknown(_)).then_some(version));
@@ -67,7 +58,6 @@ pub(crate) fn ask(context: &RoundContext) -> Result<Versions, String> {
             let partition = *context.active.choose(&mut random).expect("a partition is active");
             match call(context, address, partition) {
                 Ok(found) => versions.allow(address, found)?,
-                Err(failure) if is_unsupported(&failure) => {}
                 Err(failure) => context.note_failure(&failure),
             }
         }
@@ -105,11 +95,10 @@ impl Versions {
 
 /// Checks that every member runs the library after the recovery, and then deletes the library.
 pub(crate) fn check(context: &RoundContext, versions: &Versions) -> Result<(), String> {
-    // A round may end without an acknowledged load, but only an older version may keep refusing loads.
+    // A round may end without an acknowledged load, but loads must work afterwards.
     if versions.acknowledged.is_none() {
-        return until(SETTLE, || match load(context, context.addresses[0], 0) {
-            Err(failure) if !is_unsupported(&failure) => Err(format!("cannot load a library: {failure:?}")),
-            _ => Ok(()),
+        return until(SETTLE, || {
+            load(context, context.addresses[0], 0).map_err(|failure| format!("cannot load a library: {failure:?}"))
         });
     }
 

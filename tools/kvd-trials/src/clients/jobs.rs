@@ -2,7 +2,6 @@
 //! acknowledges it by moving it to the list of finished jobs. Every acknowledged job must end up in exactly one list.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -17,9 +16,6 @@ use crate::time::until;
 /// How long a worker blocks on an empty queue, in seconds.
 const BLOCK_SECONDS: &str = "0.2";
 
-/// Parts of the errors for a list command: from two versions without lists, and from a cluster that has such a member.
-const REFUSALS: [&str; 3] = ["unknown command 'RPUSH'", "kvd has no lists", "only once every member"];
-
 /// The responses that one producer or worker has received.
 #[derive(Default)]
 pub(crate) struct Jobs {
@@ -33,20 +29,6 @@ pub(crate) struct Jobs {
     finished: Vec<String>,
     /// The key of a worker's own list.
     worker_list: Option<String>,
-}
-
-/// Returns whether the member at `address` accepts a write to a list in the partition with this hash tag.
-pub(crate) fn are_accepted(address: Ipv4Addr, tag: &str) -> Result<bool, String> {
-    let key = format!("list-probe{tag}");
-    until(SETTLE, || {
-        let mut client = connect(address, 0);
-        match client.command(vec!["RPUSH", &key, "job"]) {
-            Ok(_) => client.command(vec!["DEL", &key]).map(|_| true),
-            Err(Failure::Unknown(text)) if REFUSALS.iter().any(|refusal| text.contains(refusal)) => Ok(false),
-            Err(failure) => Err(failure),
-        }
-        .map_err(|failure| format!("{address} does not respond to RPUSH: {failure:?}"))
-    })
 }
 
 /// Pushes jobs until the run is over.

@@ -68,8 +68,6 @@ pub(crate) struct RoundContext {
     tags: Vec<String>,
     /// The partitions in which every kind of client runs, in random order.
     pub(crate) active: Vec<usize>,
-    /// How much earlier than its TTL a key may expire, measured from before the request was sent.
-    pub(crate) expiry_tolerance: Duration,
     /// The longest time that a write has waited for its response.
     pub(crate) slowest: Mutex<Duration>,
     pub(crate) clock: LogicalClock,
@@ -90,7 +88,7 @@ pub(crate) const RESPONSE_MAX: Duration = Duration::from_secs(30);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The resolution of the cluster's clock.
-const CLOCK_TICK: Duration = Duration::from_millis(10);
+pub(crate) const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// The maximum number of partitions in which all workloads run. It limits the number of threads, because each such
 /// partition has about 30 client threads.
@@ -124,7 +122,6 @@ impl RoundContext {
             partitions,
             tags,
             active,
-            expiry_tolerance: CLOCK_TICK,
             slowest: Mutex::default(),
             clock: LogicalClock::new(),
             is_over: AtomicBool::new(false),

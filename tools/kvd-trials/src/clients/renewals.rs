@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::RoundContext;
+use super::{CLOCK_TICK, RoundContext};
 use crate::systems::resp::Reply;
 use crate::systems::{Failure, Resp};
 use crate::time::pass;
@@ -91,7 +91,7 @@ pub(crate) fn ask(context: &RoundContext, partition: usize) -> Result<usize, Str
     });
 
     for (key, observations) in keys.into_inner().unwrap_or_else(PoisonError::into_inner).observations {
-        check(&observations, context.expiry_tolerance)
+        check(&observations, CLOCK_TICK)
             .map_err(|flaw| format!("the renewed key {key} {flaw}. Its history is:{}", history(&observations)))?;
     }
     Ok(renewals)

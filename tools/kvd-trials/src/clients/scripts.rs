@@ -54,16 +54,6 @@ pub(super) fn connect(address: Ipv4Addr, database: u8) -> Resp {
     Resp::new((address, 6679).into()).in_database(database)
 }
 
-/// Returns whether this member's version supports scripts.
-pub(crate) fn are_supported(address: Ipv4Addr) -> Result<bool, String> {
-    match connect(address, 1).get("probe") {
-        Ok(_) => Ok(true),
-        // Scripts and numbered databases were added in the same version.
-        Err(Failure::Refused(text)) if text.contains("DB index is out of range") => Ok(false),
-        Err(failure) => Err(format!("{address} is not responding: {failure:?}")),
-    }
-}
-
 /// Increments the counter and takes the lock repeatedly until the run is over.
 pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> ScriptResults {
     ask_until(context, partition, id, |_| context.is_over())
