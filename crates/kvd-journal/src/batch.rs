@@ -10,7 +10,6 @@ use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 
 pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES, TooLarge};
-use crate::features::Features;
 use crate::gather::GatherBuffer;
 use crate::journal_space::Reservation;
 
@@ -83,8 +82,6 @@ pub struct Encoded {
     pub(crate) bytes: Bytes,
     /// The large values, shared by reference, each with the offset in `bytes` at which it belongs.
     pub(crate) shared: Vec<(usize, Bytes)>,
-    /// The features that the effects use.
-    pub(crate) features: Features,
 }
 
 /// A commit that is ready to be appended to the journal.
@@ -137,16 +134,13 @@ impl Encoded {
         let mut shared = Vec::new();
         let mut shared_len = 0;
         let mut count = 0_u32;
-        let mut features = Features::NONE;
 
         if let Some(time_ms) = time_ms {
             encode_time(&mut bytes, time_ms);
             count += 1;
         }
         for effect in effects {
-            let effect = effect.borrow();
-            features |= Features::of_effect(effect);
-            if let Some(value) = encode_effect(&mut bytes, effect) {
+            if let Some(value) = encode_effect(&mut bytes, effect.borrow()) {
                 shared_len += value.len();
                 shared.push((bytes.len(), value));
             }
@@ -161,22 +155,16 @@ impl Encoded {
             Vec::from(std::mem::take(&mut bytes)).into_boxed_slice().into()
         };
 
-        let encoded = Encoded::of_parts(own, shared, len, count, features);
+        let encoded = Encoded::of_parts(own, shared, len, count);
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
     }
 
     /// Builds a batch from encoded parts that total `len` bytes and contain `count` items.
-    pub(crate) fn of_parts(
-        bytes: Bytes,
-        shared: Vec<(usize, Bytes)>,
-        len: usize,
-        count: u32,
-        features: Features,
-    ) -> Encoded {
+    pub(crate) fn of_parts(bytes: Bytes, shared: Vec<(usize, Bytes)>, len: usize, count: u32) -> Encoded {
         let mut head = [0; BATCH_HEAD_BYTES];
         head[8..12].copy_from_slice(&u32_len(len).to_le_bytes());
         head[12..16].copy_from_slice(&count.to_le_bytes());
-        Encoded { head, bytes, shared, features }
+        Encoded { head, bytes, shared }
     }
 
     /// Returns the number of items: effects, plus timestamps and entry markers.

@@ -7,7 +7,6 @@ use kvd_types::{Effect, Revision};
 
 use crate::batch::{COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, take};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TooLarge};
-use crate::features::Features;
 
 /// A Raft log entry with its index and term.
 #[derive(Clone, Debug)]
@@ -42,9 +41,7 @@ impl Encoded {
         bytes.put_u32_le(u32::try_from(note.len()).unwrap_or(u32::MAX));
         bytes.put_slice(note);
 
-        let mut features = Features::NONE;
         for (revision, commit) in commits {
-            features |= commit.features;
             bytes.put_slice(&[COMMIT, 0, 0, 0]);
             bytes.put_u64_le(revision.0);
 
@@ -57,7 +54,7 @@ impl Encoded {
 
         let len = bytes.len() + shared_len;
         BatchSize::of(BATCH_HEAD_BYTES + len).check()?;
-        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, features))
+        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count))
     }
 
     /// Validates an entry in the form that [`to_bytes`](Encoded::to_bytes) produces, as read from disk or from another
@@ -73,11 +70,9 @@ impl Encoded {
         }
 
         let mut has_commit = false;
-        let mut features = Features::NONE;
         for item in batch.items(Values::Skipped) {
             let (_, effect) = item?;
             has_commit |= effect.is_none();
-            features |= effect.as_ref().map_or(Features::NONE, Features::of_effect);
             if !has_commit {
                 return Err("an effect in an entry belongs to no commit");
             }
@@ -85,7 +80,7 @@ impl Encoded {
 
         let count = (&bytes[12..]).get_u32_le();
         let items = bytes.slice(BATCH_HEAD_BYTES..);
-        Ok(Encoded::of_parts(items, Vec::new(), bytes.len() - BATCH_HEAD_BYTES, count, features))
+        Ok(Encoded::of_parts(items, Vec::new(), bytes.len() - BATCH_HEAD_BYTES, count))
     }
 
     /// Copies the batch into one contiguous buffer.

@@ -10,7 +10,6 @@ use kvd_types::{Effect, Revision};
 use crate::batch::{Encoded, RawBatch, Stamp, Values};
 use crate::entry::LogEntry;
 use crate::error::Error;
-use crate::features::Features;
 use crate::record::RecordHeader;
 
 /// Commits that were written as one record, with consecutive revisions.
@@ -88,16 +87,6 @@ impl Group {
                 if is_wanted { visit(stamp, effect) } else { Ok(()) }
             })
         })
-    }
-
-    /// Returns the features that the effects use.
-    pub(crate) fn features(&self) -> Result<Features, Error> {
-        let mut features = Features::NONE;
-        self.decode_effects(Values::Skipped, |_, effect| {
-            features |= Features::of_effect(&effect);
-            Ok(())
-        })?;
-        Ok(features)
     }
 
     /// Validates the group by decoding all of it.

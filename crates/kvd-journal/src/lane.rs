@@ -13,7 +13,6 @@ use kvd_types::{ContentType, Effect, Key, Kind, Revision};
 use crate::batch::{Batch, COPIED_BYTES_MIN, encode_effect, encode_patch_head, encode_put, encode_time};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES};
 use crate::error::ReserveError;
-use crate::features::Features;
 use crate::journal_space::{JournalSpace, Purpose, Reservation};
 use crate::record::record_bytes;
 use crate::run::{Commits, Run};
@@ -36,7 +35,6 @@ pub struct Staging {
     bytes: Vec<u8>,
     /// The journal space that the batches need if each ends up in a record of its own.
     needed: u64,
-    features: Features,
     /// Journal space that was reserved in advance, for the staged commits and later ones.
     credit: Option<Reservation>,
     /// An empty block, so that a full lane can grow without allocating.
@@ -49,7 +47,6 @@ pub struct Lane {
     newest: Option<Box<Block>>,
     /// The journal space for the commits in this lane.
     reserved: Option<Reservation>,
-    features: Features,
 }
 
 #[derive(Debug)]
@@ -74,7 +71,6 @@ impl Staging {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.needed = 0;
-        self.features = Features::NONE;
     }
 
     /// Returns whether a further commit of this size can be staged.
@@ -128,7 +124,6 @@ impl Staging {
     pub fn push(&mut self, time_ms: Option<u64>, effects: &[Effect<'_>]) {
         let start = self.begin(time_ms);
         for effect in effects {
-            self.features |= Features::of_effect(effect);
             assert!(encode_effect(&mut self.bytes, effect).is_none(), "a staged commit has no shared value");
         }
         self.end(start, effects.len() + usize::from(time_ms.is_some()));
@@ -145,7 +140,6 @@ impl Staging {
         expires_at_ms: Option<u64>,
     ) {
         let start = self.begin(time_ms);
-        self.features |= Features::of_database(key.database());
         encode_put(&mut self.bytes, key, value, content_type, expires_at_ms);
         self.end(start, 1 + usize::from(time_ms.is_some()));
     }
@@ -162,7 +156,6 @@ impl Staging {
         expires_at_ms: Option<u64>,
     ) {
         let start = self.begin(time_ms);
-        self.features |= Features::of_database(key.database()).with(Features::COLLECTIONS);
         encode_patch_head(&mut self.bytes, key, kind as u8, base, edits.len(), expires_at_ms);
         self.bytes.extend_from_slice(edits);
         self.end(start, 1 + usize::from(time_ms.is_some()));
@@ -217,7 +210,6 @@ impl Lane {
         };
         block.bytes.extend_from_slice(&staging.bytes);
 
-        self.features |= staging.features;
         staging.credit.as_mut().expect("`reserve` provides space").transfer(staging.needed, &mut self.reserved);
         staging.clear();
         at as u64
@@ -230,7 +222,6 @@ impl Lane {
 
     /// Removes all commits, and keeps one block for reuse.
     fn clear(&mut self) {
-        self.features = Features::NONE;
         if let Some(block) = &mut self.newest {
             block.bytes.clear();
             block.older = None;
@@ -288,7 +279,6 @@ pub fn merge<'a>(lanes: impl Iterator<Item = &'a mut Lane>, batches: Vec<Batch>)
         reservation.transfer(reservation.bytes(), &mut reserved);
     }
 
-    let features: Features = lanes.iter().map(|lane| lane.features).collect();
     let total: usize = lanes.iter().flat_map(|lane| lane.blocks()).map(<[u8]>::len).sum();
 
     let mut readers: Vec<_> = lanes.iter().map(|lane| LaneReader::new(lane)).collect();
@@ -318,7 +308,7 @@ pub fn merge<'a>(lanes: impl Iterator<Item = &'a mut Lane>, batches: Vec<Batch>)
             count += commits;
         }
 
-        let commits = Commits::packed(Revision(first), count, bytes.split().freeze(), features);
+        let commits = Commits::packed(Revision(first), count, bytes.split().freeze());
         let reservation =
             reserved.as_mut().expect("a lane with commits has space").split(record_bytes(commits.bytes()));
         runs.push(Run { commits, term: 0, reservation });

@@ -57,8 +57,8 @@
 //! replaying the tail yields exactly the state at R1.
 //!
 //! With [`Recovery::keep_history`], a snapshot also holds each key's older versions, newest first, including those of
-//! deleted keys, and commits carry timestamps. Such files have format 2. [`HistoryMetadata`] holds the history metadata that the
-//! keys do not imply.
+//! deleted keys, and commits carry timestamps. Such files have base format 2. [`HistoryMetadata`] holds the history metadata
+//! that the keys do not imply.
 //!
 //! # The rule of replay
 //!
@@ -104,7 +104,7 @@ mod disk;
 mod disk_refusal;
 mod entry;
 mod error;
-mod features;
+mod file_version;
 mod gather;
 mod group;
 mod inspect;
@@ -155,13 +155,13 @@ pub use writer::{FinishedSync, Options, PendingSync, Policy, SHARED_BYTES_MAX, W
 /// The newest file format version that this crate can read.
 pub const FORMAT: u32 = 18;
 
-/// The format without history, which every version of kvd can read.
+/// The base format without history.
 const FORMAT_PLAIN: u32 = 1;
 
-/// The format with history, which adds commit timestamps and older versions in snapshots.
+/// The base format with history, which adds commit timestamps and older versions in snapshots.
 const FORMAT_HISTORY: u32 = 2;
 
-/// The format of a cluster member, which adds terms, votes, and segments that truncate earlier ones.
+/// The base format of a cluster member, which adds terms, votes, and segments that truncate earlier ones.
 const FORMAT_REPLICATED: u32 = 3;
 
 /// How far revisions jump after an unclean shutdown. It also bounds how far assigned revisions may run ahead of the

@@ -7,7 +7,6 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
 use crate::record::{self, RecordHeader};
 use crate::segment::{self, DRAFT, HEADER_BYTES, HardState, Header, remove_leftover};
 use crate::snapshot::Snapshots;
@@ -27,10 +26,10 @@ pub(crate) struct SegmentPosition<'a> {
     pub(crate) base: Revision,
     /// Random bits from which the segment's secret is derived.
     pub(crate) entropy: u64,
-    /// The format version of the segment's records.
+    /// The base format of the segment's records.
     pub(crate) format: u32,
-    /// The features that the segment's effects may use.
-    pub(crate) features: Features,
+    /// Whether the segment's last records may be only in the shared journal.
+    pub(crate) is_shared: bool,
     /// A Raft log's hard state. Every segment starts with a copy, so that purging older segments cannot lose it.
     pub(crate) hard_state: Option<&'a HardState>,
 }
@@ -41,10 +40,11 @@ impl<'a> NewSegment<'a> {
     pub(crate) fn new(disk: &'a dyn Disk, position: SegmentPosition<'_>, size: u64) -> Result<NewSegment<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
 
-        let SegmentPosition { epoch, number, previous_end, base, entropy, format, features, hard_state } = position;
+        let SegmentPosition { epoch, number, previous_end, base, entropy, format, is_shared, hard_state } = position;
         let size = size + hard_state.map_or(0, |(head, _)| head.record_bytes());
         let secret = record::secret(entropy, number);
-        let header = Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, features };
+        let header =
+            Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, is_shared };
 
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = NewSegment { disk, file, header };

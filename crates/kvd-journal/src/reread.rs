@@ -9,7 +9,6 @@ use kvd_types::Revision;
 use crate::batch::{COPIED_BYTES_MIN, Encoded, decode_effect_head, take};
 use crate::batch_size::{BATCH_HEAD_BYTES, TIME_BYTES};
 use crate::error::Error;
-use crate::features::Features;
 use crate::group::Group;
 use crate::read::{self, Source};
 use crate::record::Kind;
@@ -83,6 +82,5 @@ fn copy(batch: &[u8], buffer: &mut BytesMut) -> Result<Encoded, &'static str> {
     }
 
     buffer.extend_from_slice(&effects[copied..]);
-    // The features only select the format of the file that a batch is written to, so an upper bound is enough.
-    Ok(Encoded::of_parts(buffer.split().freeze(), shared, effects.len(), count, Features::ALL))
+    Ok(Encoded::of_parts(buffer.split().freeze(), shared, effects.len(), count))
 }

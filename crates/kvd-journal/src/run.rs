@@ -5,7 +5,6 @@ use kvd_types::Revision;
 
 use crate::batch::{Batch, Encoded};
 use crate::batch_size::BATCH_HEAD_BYTES;
-use crate::features::Features;
 use crate::journal_space::Reservation;
 
 /// Encoded commits with consecutive revisions.
@@ -21,7 +20,7 @@ enum Body {
     /// A single commit, which may share large values with the store.
     One(Encoded),
     /// Small commits, exactly as the journal stores them.
-    Packed { bytes: Bytes, features: Features },
+    Packed(Bytes),
 }
 
 /// Commits that are ready to be appended, with the space that was reserved for them.
@@ -63,8 +62,8 @@ impl Run {
 
 impl Commits {
     /// Wraps `count` complete batches that contain no large value.
-    pub(crate) fn packed(first: Revision, count: u32, bytes: Bytes, features: Features) -> Commits {
-        Commits { first, count, body: Body::Packed { bytes, features } }
+    pub(crate) fn packed(first: Revision, count: u32, bytes: Bytes) -> Commits {
+        Commits { first, count, body: Body::Packed(bytes) }
     }
 
     pub fn first(&self) -> Revision {
@@ -79,15 +78,15 @@ impl Commits {
     pub fn bytes(&self) -> u64 {
         match &self.body {
             Body::One(encoded) => encoded.len() as u64,
-            Body::Packed { bytes, .. } => bytes.len() as u64,
+            Body::Packed(bytes) => bytes.len() as u64,
         }
     }
 
     /// Separates the commits. The results share this value's memory.
     pub fn into_each(self) -> impl Iterator<Item = (Revision, Encoded)> {
-        let (single, mut rest, features) = match self.body {
-            Body::One(encoded) => (Some(encoded), Bytes::new(), Features::NONE),
-            Body::Packed { bytes, features } => (None, bytes, features),
+        let (single, mut rest) = match self.body {
+            Body::One(encoded) => (Some(encoded), Bytes::new()),
+            Body::Packed(bytes) => (None, bytes),
         };
 
         let packed = std::iter::from_fn(move || {
@@ -95,25 +94,17 @@ impl Commits {
             let len = head.get_u32_le() as usize;
             let count = head.get_u32_le();
             rest.advance(BATCH_HEAD_BYTES);
-            Some(Encoded::of_parts(rest.split_to(len), Vec::new(), len, count, features))
+            Some(Encoded::of_parts(rest.split_to(len), Vec::new(), len, count))
         });
 
         (self.first.0..).map(Revision).zip(single.into_iter().chain(packed))
-    }
-
-    /// Returns the features that the commits may use.
-    pub(crate) fn features(&self) -> Features {
-        match &self.body {
-            Body::One(encoded) => encoded.features,
-            Body::Packed { features, .. } => *features,
-        }
     }
 
     /// Returns the commits' bytes in the journal, as consecutive slices.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         let (single, packed) = match &self.body {
             Body::One(encoded) => (Some(encoded), None),
-            Body::Packed { bytes, .. } => (None, Some(&bytes[..])),
+            Body::Packed(bytes) => (None, Some(&bytes[..])),
         };
         single.into_iter().flat_map(Encoded::parts).chain(packed)
     }

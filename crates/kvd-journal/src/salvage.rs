@@ -77,9 +77,16 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     }
 
     let size = HEADER_BYTES + chain.iter().map(|header| header.size).sum::<u64>() + HEAD_BYTES as u64;
-    let features = chain.iter().map(|header| header.features).collect();
-    let position =
-        SegmentPosition { epoch, number: 1, previous_end: 0, base: start, entropy, format, features, hard_state: None };
+    let position = SegmentPosition {
+        epoch,
+        number: 1,
+        previous_end: 0,
+        base: start,
+        entropy,
+        format,
+        is_shared: false,
+        hard_state: None,
+    };
     let mut target = Target { draft: NewSegment::new(&**to, position, size)?, start, has_begun: false, now_ms: 0 };
     target.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
 

@@ -7,7 +7,7 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
+use crate::file_version::FileVersion;
 use crate::record::{RecordHeader, Salt};
 
 /// The size of a segment header, which the first record follows.
@@ -19,7 +19,7 @@ const MAGIC: &[u8; 8] = b"kvdjrnl\0";
 pub(crate) const DRAFT: &str = "journal.new";
 
 /// The offset of the format version's low byte in a segment or snapshot header.
-const VERSION_AT: usize = 8;
+pub(crate) const VERSION_AT: usize = 8;
 
 /// A segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +38,10 @@ pub(crate) struct Header {
     pub(crate) base: Revision,
     /// A random number that salts the file's checksums.
     pub(crate) secret: u32,
-    /// The format version of the records, from 1 to 3, without the increment for `features`.
+    /// The base format of the records, from 1 to 3.
     pub(crate) format: u32,
-    /// The features that the segment's effects may use.
-    pub(crate) features: Features,
+    /// Whether the segment's last records may be only in the shared journal.
+    pub(crate) is_shared: bool,
 }
 
 impl Header {
@@ -68,19 +68,21 @@ impl Header {
 
         let sum = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&sum.to_le_bytes());
-        bytes[VERSION_AT] = self.features.version(self.format);
+
+        let version = if self.is_shared { FileVersion::SHARED_SEGMENT } else { FileVersion::newest(self.format) };
+        bytes[VERSION_AT] = version.byte();
         bytes
     }
 
     /// Reads the header of segment `number`. Fails if it is unreadable, damaged or of a newer format.
     pub(crate) fn read(file: &dyn DiskFile, number: u64) -> Result<Header, Error> {
         let name = name(number);
-        let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
+        let (version, bytes): (_, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
 
         let mut from = &bytes[12..];
         let header = Header {
-            format,
-            features,
+            format: version.format(),
+            is_shared: version.is_shared(),
             epoch: Epoch(from.get_u32_le()),
             number: from.get_u64_le(),
             size: from.get_u64_le(),
@@ -109,19 +111,19 @@ impl Header {
     }
 }
 
-/// Sets a file's version to the one that allows `features`. The checksum is left as it is, so only one byte
+/// Sets a segment's version to the one that needs the shared journal. The checksum is left as it is, so only one byte
 /// changes, and neither a power failure nor a concurrent reader can see a partial update.
-pub(crate) fn raise_version(file: &dyn DiskFile, format: u32, features: Features) -> std::io::Result<()> {
-    file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[features.version(format)])])
+pub(crate) fn mark_shared(file: &dyn DiskFile) -> std::io::Result<()> {
+    file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[FileVersion::SHARED_SEGMENT.byte()])])
 }
 
-/// Reads a file header and verifies its magic number, version and trailing checksum. Returns the base format, the
-/// features that the file may use, and the header bytes.
+/// Reads a file header and verifies its magic number, version and trailing checksum. Returns the version and the header
+/// bytes.
 pub(crate) fn read_header<const N: usize>(
     file: &dyn DiskFile,
     name: &str,
     magic: &[u8; 8],
-) -> Result<(u32, Features, [u8; N]), Error> {
+) -> Result<(FileVersion, [u8; N]), Error> {
     let mut bytes = [0; N];
     if file.size().map_err(Error::reading("measure", name, 0))? < N as u64 {
         return Err(Error::damaged(name, 0, "it is shorter than its header"));
@@ -138,14 +140,16 @@ pub(crate) fn read_header<const N: usize>(
         return Err(Error::NewerFormat { file: name.to_owned(), found });
     }
 
-    let (format, features) = Features::of_version(found);
-    bytes[VERSION_AT] = format as u8; // `raise_version` changes this byte without updating the checksum
-    let stored_sum = (&bytes[N - 4..]).get_u32_le();
-    let sum = crc32c::crc32c(&bytes[..N - 4]);
-    if found == 0 || stored_sum != sum {
-        return Err(Error::damaged(name, 0, "its header has an invalid checksum"));
+    let damaged = || Error::damaged(name, 0, "its header has an invalid checksum");
+    if found == 0 {
+        return Err(damaged());
     }
-    Ok((format, features, bytes))
+
+    // The checksum covers the base format instead of the version.
+    let version = FileVersion(found);
+    bytes[VERSION_AT] = version.format() as u8;
+    let stored_sum = (&bytes[N - 4..]).get_u32_le();
+    if stored_sum == crc32c::crc32c(&bytes[..N - 4]) { Ok((version, bytes)) } else { Err(damaged()) }
 }
 
 /// Returns the file name of segment `number`.

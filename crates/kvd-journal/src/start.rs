@@ -16,7 +16,6 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
 use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::read::{SegmentEnd, Source};
 use crate::record::{self, Kind, RecordHeader};
@@ -28,7 +27,7 @@ pub(crate) struct Start {
     pub(crate) epoch: Epoch,
     /// Random bits from which the segment's secret is derived.
     pub(crate) entropy: u64,
-    /// The format version for new records.
+    /// The base format for new records.
     pub(crate) format: u32,
     /// The last existing segment and the state of its end. `None` in a new directory.
     pub(crate) tail: Option<(Header, SegmentEnd)>,
@@ -87,7 +86,7 @@ impl Start {
             base: Revision(0),
             entropy,
             format,
-            features: Features::NONE,
+            is_shared: false,
             hard_state,
         };
         let Some((header, end)) = &self.tail else { return (first, 0..0) };
@@ -108,9 +107,8 @@ impl Start {
         };
 
         if position.base < found {
-            // The copied groups keep their format, so the new segment must allow it.
+            // The copied groups keep their base format, so the new segment must allow it.
             position.format = position.format.max(header.format);
-            position.features = header.features;
         }
         (position, copied)
     }

@@ -23,11 +23,10 @@ pub use self::sync::{FinishedSync, PendingSync};
 use crate::batch::Batch;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
 use crate::journal_space::{JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
 use crate::run::{Appended, RecordAddress, Run};
-use crate::segment::{self, HEADER_BYTES, HardState, Header};
+use crate::segment::{HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
@@ -281,19 +280,9 @@ impl Writer {
         self.unwritten.is_some()
     }
 
-    /// Returns whether appending `runs` takes nothing but writes to space that is known to be available.
-    pub fn is_plain_append(&self, runs: &[Run]) -> bool {
-        let features: Features = runs.iter().map(|run| run.commits.features()).collect();
-        self.segment.features.contains(features) && !self.has_unwritten()
-    }
-
     /// Writes `runs` as one record, after any pending hard state, and moves their commits to `appended`.
     fn append_group(&mut self, runs: &mut Vec<Run>, appended: &mut Vec<Appended>) -> Result<(), Error> {
         assert!(runs[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
-        let features: Features = runs.iter().map(|run| run.commits.features()).collect();
-        if !self.segment.features.contains(features) {
-            self.raise_version(features)?;
-        }
 
         let mut gathered = std::mem::take(&mut self.gathered);
         let body = gather(runs.iter().flat_map(|run| run.commits.parts()), &mut gathered);
@@ -329,20 +318,6 @@ impl Writer {
         if let Some(reserved) = reserved {
             reserved.spend(spent);
         }
-        Ok(())
-    }
-
-    /// Durably raises the current segment's version so that it allows `features`. It is updated in place, because a new
-    /// segment would need space that no commit has reserved.
-    fn raise_version(&mut self, features: Features) -> Result<(), Error> {
-        let raised = Header { features: self.segment.features.with(features), ..self.segment };
-        if let Err(error) = segment::raise_version(&*self.file, raised.format, raised.features) {
-            let error = Error::appending(&raised.name(), HEADER_BYTES)(error);
-            return Err(if error.is_transient() { error } else { self.fail(error) });
-        }
-
-        self.file.sync().map_err(|error| self.fail(Error::io("sync", &raised.name())(error)))?;
-        self.segment = raised;
         Ok(())
     }
 

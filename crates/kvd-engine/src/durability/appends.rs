@@ -92,7 +92,7 @@ fn append_plain(guard: WriterGuard<'_>, now_ms: u64, bytes_max: u64) -> Result<b
     guard.run(|writer_state| {
         writer_state.seal(store);
         let bytes: u64 = writer_state.sealed.iter().map(|run| run.commits().bytes()).sum();
-        if bytes > bytes_max || !writer_state.writer.is_plain_append(&writer_state.sealed) {
+        if bytes > bytes_max || writer_state.writer.has_unwritten() {
             return Ok(false);
         }
 

@@ -326,25 +326,3 @@ fn a_patch_that_does_not_fit_its_key_is_damage() {
         Store::open(directory_with(&[list(9), explanation], true), Config::default(), 2).unwrap();
     }
 }
-
-#[test]
-fn only_files_with_collections_get_the_newer_format() {
-    // The journal queues a small commit in a lane, and a large commit as a batch.
-    for (history, count) in [(0, 1), (0, 2_000), (1, 1)] {
-        let mut store = Store::with_history(SimDisk::new(), history);
-        let versions = |store: &mut Store| {
-            while store.step_snapshot() {}
-            let mut versions: Vec<_> =
-                store.disk.names().iter().filter_map(|name| store.disk.bytes(name).get(8).copied()).collect();
-            versions.sort_unstable();
-            versions
-        };
-
-        let old = 1 + history as u8;
-        store.execute(&Command::Set(Set::new(key(0), "string")));
-        assert_eq!(versions(&mut store), [old, old]);
-
-        store.execute(&random_edits(key(1), Kind::List, count, 0));
-        assert_eq!(versions(&mut store), [old, old + 6, old + 6]);
-    }
-}

@@ -1,11 +1,10 @@
 //! Tests multiple databases on a disk that loses power, fails and fills up. Every key must be recovered into its own
-//! database, and commits that span databases must be atomic. Only files that contain a database other than 0 use the
-//! newer format version. The same workload also runs with collections of every type.
+//! database, and commits that span databases must be atomic. The same workload also runs with collections of every type.
 
 use std::collections::BTreeSet;
 
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
-use kvd_journal::{Error as JournalError, PartContents, Policy, inspect};
+use kvd_journal::{Error as JournalError, Policy};
 use kvd_testkit::collections::random_edits;
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
@@ -59,37 +58,6 @@ fn state(engine: &Engine, worker: &mut Worker) -> State {
 
     assert_eq!(engine.stats().databases.map(|totals| totals.keys), counts);
     state
-}
-
-/// Returns a file that contains a collection or a database other than 0, but has a format version that an older kvd would accept.
-fn unmarked_file(disk: &SimDisk) -> Option<String> {
-    let of_database = |database: Database| if database == Database::ZERO { 1 } else { 4 };
-    let of_effect = |effect: &Effect<'_>| match effect {
-        Effect::Put { key, .. } | Effect::Delete { key, .. } => of_database(key.database()),
-        Effect::Patch { .. } => 7,
-        Effect::Delta { .. } => 13,
-        Effect::Clear(database) => of_database(*database),
-    };
-
-    let names = disk.names().into_iter().filter(|name| name.ends_with(".journal") || name.ends_with(".snapshot"));
-    names.filter(|name| disk.bytes(name)[8] < 7).find(|name| {
-        let mut needed = BTreeSet::new();
-        inspect(disk, name, &mut |part| match part.what {
-            PartContents::Group { batches, .. } => {
-                needed.extend(batches.iter().flat_map(|batch| &batch.effects).map(of_effect))
-            }
-            PartContents::Entries(entries) => {
-                needed.extend(entries.iter().map(|entry| of_database(entry.key.database())))
-            }
-            PartContents::Histories(histories) => {
-                needed.extend(histories.iter().map(|history| of_database(history.key.database())))
-            }
-            PartContents::Pieces(_) => needed.extend([7]),
-            _ => {}
-        })
-        .unwrap();
-        needed.last() > Some(&disk.bytes(name)[8])
-    })
 }
 
 #[derive(Clone)]
@@ -166,10 +134,6 @@ impl<const HAS_COLLECTIONS: bool> crash::Workload for Workload<HAS_COLLECTIONS> 
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             error => Ended::Broken(error.to_string()),
         };
-
-        if let Some(name) = unmarked_file(&disk.fork()) {
-            return Err(Ended::Broken(format!("{name} has an older version than its content")));
-        }
 
         let config = Config { history: self.history, ..Config::default() };
         let threads = [1, 1, 1, 3][self.random.random_range(0..4)];

@@ -8,7 +8,6 @@ use kvd_types::{Epoch, Revision};
 use super::{Salvaged, chain, headers, journal, newest_intact, or_empty};
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::features::Features;
 use crate::group::Group;
 use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
@@ -93,7 +92,7 @@ pub fn create_store(
             base: revision,
             entropy,
             format: crate::FORMAT_PLAIN,
-            features: Features::NONE,
+            is_shared: false,
             hard_state: None,
         };
         let mut draft = NewSegment::new(&**to, position, HEADER_BYTES + HEAD_BYTES as u64)?;

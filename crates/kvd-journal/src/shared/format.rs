@@ -7,7 +7,7 @@ use kvd_types::Epoch;
 
 use crate::disk::DiskFile;
 use crate::error::Error;
-use crate::features::Features;
+use crate::file_version::FileVersion;
 use crate::record::Salt;
 use crate::segment::{self, Header};
 
@@ -38,7 +38,7 @@ fn header(secret: u32, size: u64) -> Vec<u8> {
     bytes.put_u32_le(0);
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     // As in a segment, the checksum covers the base format.
-    bytes[MAGIC.len()] = Features::SHARED.version(crate::FORMAT_REPLICATED);
+    bytes[segment::VERSION_AT] = FileVersion::SHARED_JOURNAL.byte();
     bytes
 }
 
@@ -53,7 +53,7 @@ pub(super) fn read_header(file: &dyn DiskFile, name: &str) -> Result<Option<(Sal
         }
     }
 
-    let (_, _, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
+    let (_, bytes): (_, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
     let mut from = &bytes[12..];
     Ok(Some((salt(from.get_u32_le()), from.get_u64_le())))
 }

@@ -12,7 +12,6 @@ use super::format::{self, CopyHeader, HEADER_BYTES, NAMES};
 use super::overlay::{Overlay, Patches};
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::features::Features;
 use crate::group::Group;
 use crate::record::{ALIGN, HEAD_BYTES, RecordHeader, Salt};
 use crate::recover::{Load, ReplayProgress, check_member};
@@ -103,9 +102,7 @@ impl Redo {
         let names = replica.list().map_err(Error::trying("list", &replica.location()))?;
         let Some(last) = segment::numbers(&names).pop() else { return Ok(()) };
         let file = replica.open(&segment::name(last)).map_err(Error::trying("open", &segment::name(last)))?;
-        if !Header::read(&*file, last)?.features.contains(Features::SHARED)
-            || check_member(Arc::clone(replica), &mut Discard)?.report.clean
-        {
+        if !Header::read(&*file, last)?.is_shared || check_member(Arc::clone(replica), &mut Discard)?.report.clean {
             return Ok(());
         }
 

@@ -15,7 +15,6 @@ use super::{
 use crate::batch::HUGE_BYTES_MIN;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
 use crate::group::Group;
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
 
@@ -72,12 +71,13 @@ impl Snapshot {
         let header = Header::read(&*file, &name)?;
         let damaged = |at, what: &str| Error::damaged(&name, at, what);
 
-        let is_replicated = header.format == crate::FORMAT_REPLICATED;
-        let may_have_history = is_replicated || header.format == crate::FORMAT_HISTORY;
-        let has_collections = header.features.contains(Features::COLLECTIONS);
+        let format = header.version.format();
+        let is_replicated = format == crate::FORMAT_REPLICATED;
+        let may_have_history = is_replicated || format == crate::FORMAT_HISTORY;
+        let has_collections = header.version.allows_collections();
         // A member's snapshot may have either kind of chunk, so its first chunk decides.
         let standalone_kind = if may_have_history { Kind::Histories } else { Kind::Entries };
-        let mut key_kind = (header.format < crate::FORMAT_REPLICATED).then_some(standalone_kind);
+        let mut key_kind = (format < crate::FORMAT_REPLICATED).then_some(standalone_kind);
 
         // Read the record headers, and check their order.
         let mut chunks = Vec::new();
@@ -124,7 +124,8 @@ impl Snapshot {
             return Err(damaged(offset, "there are extra bytes after its trailer"));
         }
 
-        let has_databases = if has_collections { trailer.count > 0 } else { header.features != Features::NONE };
+        // Versions 4 to 6 were written only if the snapshot used another database, so their trailer does not say it.
+        let has_databases = if has_collections { trailer.count > 0 } else { header.version.allows_databases() };
         let mut snapshot = Snapshot {
             file: Arc::from(file),
             name: Arc::from(name),
@@ -230,7 +231,7 @@ impl Snapshot {
         &self.name
     }
 
-    /// Returns whether the snapshot has keys or effects in databases other than 0.
+    /// Returns whether the snapshot may have keys in databases other than 0, not counting its tail.
     pub fn has_databases(&self) -> bool {
         self.has_databases
     }

@@ -28,7 +28,7 @@ pub use write::{SnapshotWriter, Snapshots};
 use crate::batch::{Values, content_type_text, decode_effect, encode_put_head, take};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::features::Features;
+use crate::file_version::FileVersion;
 use crate::gather::GatherBuffer;
 use crate::record::Salt;
 use crate::segment;
@@ -122,10 +122,7 @@ pub(crate) struct Header {
     begin: Revision,
     /// A random number that salts the file's checksums.
     secret: u32,
-    /// The format version of the records, from 1 to 3, without the increment for `features`.
-    format: u32,
-    /// The features that the snapshot's keys and effects may use.
-    features: Features,
+    version: FileVersion,
 }
 
 impl Header {
@@ -137,22 +134,23 @@ impl Header {
         let mut bytes = [0; HEADER_BYTES as usize];
         let mut to = &mut bytes[..];
         to.put_slice(MAGIC);
-        to.put_u32_le(self.format);
+        to.put_u32_le(self.version.format());
         to.put_u32_le(self.epoch.0);
         to.put_u64_le(self.begin.0);
         to.put_u32_le(self.secret);
 
         let sum = crc32c::crc32c(&bytes[..28]);
         bytes[28..].copy_from_slice(&sum.to_le_bytes());
+        bytes[segment::VERSION_AT] = self.version.byte();
         bytes
     }
 
     pub(crate) fn read(file: &dyn DiskFile, name: &str) -> Result<Header, Error> {
-        let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
+        let (version, bytes): (_, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
         let mut from = &bytes[12..];
         let epoch = Epoch(from.get_u32_le());
         let begin = Revision(from.get_u64_le());
-        Ok(Header { epoch, begin, secret: from.get_u32_le(), format, features })
+        Ok(Header { epoch, begin, secret: from.get_u32_le(), version })
     }
 
     /// Returns the file's checksum salt and the revision at which the scan started.

@@ -15,7 +15,7 @@ use super::{
 use crate::batch::HUGE_BYTES_MIN;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
-use crate::features::Features;
+use crate::file_version::FileVersion;
 use crate::gather::GatherBuffer;
 use crate::record::{self, Kind, RecordHeader};
 use crate::{read, segment};
@@ -77,6 +77,8 @@ pub struct SnapshotWriter {
     /// The Raft term of the batches in `chunk`.
     term: u32,
     totals: Totals,
+    /// Whether a key in a database other than 0 has been added.
+    has_databases: bool,
     has_history: bool,
     /// Whether this is a copy of another store, so that the local journal has no tail for it.
     is_copy: bool,
@@ -153,7 +155,7 @@ impl Snapshots {
 
         // Invert the entropy so that snapshots and segments get different secrets.
         let secret = record::secret(!self.entropy, begin.0);
-        let header = Header { epoch: self.epoch, begin, secret, format, features: Features::NONE };
+        let header = Header { epoch: self.epoch, begin, secret, version: FileVersion::newest(format) };
         let mut writer = SnapshotWriter {
             snapshots: self.clone(),
             file,
@@ -168,6 +170,7 @@ impl Snapshots {
             first: begin,
             term: 0,
             totals: Totals::default(),
+            has_databases: false,
             has_history,
             is_copy: false,
             past: HistoryMetadata::default(),
@@ -307,7 +310,7 @@ impl SnapshotWriter {
             self.flush_pieces()?;
         }
 
-        self.header.features |= Features::of_effect(&piece.effect).with(Features::COLLECTIONS);
+        self.has_databases |= piece.effect.key().is_some_and(|key| key.database() != Database::ZERO);
         piece.encode(&mut self.pieces.0);
         self.pieces.1 += u32::from(piece.is_first);
         self.totals.entries += u64::from(piece.is_first);
@@ -337,7 +340,7 @@ impl SnapshotWriter {
     }
 
     fn added(&mut self, database: Database) {
-        self.header.features |= Features::of_database(database);
+        self.has_databases |= database != Database::ZERO;
         self.count += 1;
         self.totals.entries += 1;
         if self.chunk.len() >= CHUNK_BYTES {
@@ -356,7 +359,7 @@ impl SnapshotWriter {
     /// Fails with [`Error::NotDurable`] unless `durable`, the journal's last fsynced revision, has reached `end`. After
     /// an error there is no snapshot. If the directory fsync fails, the journal fails too.
     pub fn finish(mut self, end: Revision, durable: Revision, now_ms: u64) -> Result<(), Error> {
-        let is_replicated = self.header.format == crate::FORMAT_REPLICATED;
+        let is_replicated = self.header.version.format() == crate::FORMAT_REPLICATED;
         assert_eq!(
             self.shared.is_some(),
             is_replicated,
@@ -375,7 +378,7 @@ impl SnapshotWriter {
         let disk = Arc::clone(&self.snapshots.disk);
         if !self.is_copy && !failpoint!(NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
-                self.header.features |= group.features()?;
+                group.check()?;
                 if group.term() != self.term {
                     self.flush(Kind::Group)?;
                     self.term = group.term();
@@ -407,18 +410,12 @@ impl SnapshotWriter {
         }
 
         let totals = self.totals.to_bytes();
-        // Formats from 7 on allow other databases, so their trailer says whether the snapshot uses any.
-        let count = u32::from(self.header.features.contains(Features::DATABASES_AND_COLLECTIONS));
+        let count = u32::from(self.has_databases);
         let trailer =
             RecordHeader { body_len: totals.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
         self.record(trailer, &totals.to_vec().into())?;
 
         let name = name(end);
-        if self.header.features != Features::NONE {
-            // Update the format version, because the features were not known when the header was written.
-            let written = segment::raise_version(&*self.file, self.header.format, self.header.features);
-            written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
-        }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;
 
         // The rename may replace a snapshot of the same revision, so the new file counts as unverified.

@@ -285,7 +285,7 @@ impl Writer {
                 base: self.last,
                 entropy: self.options.entropy,
                 format: self.segment.format,
-                features: self.segment.features,
+                is_shared: self.segment.is_shared,
                 hard_state: self.hard_state.as_ref(),
             };
             let draft = NewSegment::new(&*disk, position, size)?;

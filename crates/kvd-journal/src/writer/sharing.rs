@@ -2,8 +2,7 @@
 
 use super::Writer;
 use crate::error::Error;
-use crate::features::Features;
-use crate::segment::Header;
+use crate::segment::{self, HEADER_BYTES, Header};
 
 /// The largest append that goes through the shared journal. Writing more data twice costs more than a separate fsync.
 pub const SHARED_BYTES_MAX: usize = 128 << 10;
@@ -40,8 +39,8 @@ impl Unshared {
 }
 
 impl Writer {
-    /// Lets later appends go through the shared journal. This durably raises the segment's format version, because an older
-    /// kvd would not replay the shared journal. Panics unless this is a Raft log.
+    /// Lets later appends go through the shared journal. The segment records this, so that recovery can tell whether it needs a
+    /// shared journal that is missing or damaged. Panics unless this is a Raft log.
     ///
     /// Does nothing while a full disk prevents writes. After a [transient](Error::is_transient) error, it can be repeated.
     pub fn start_sharing(&mut self) -> Result<(), Error> {
@@ -51,8 +50,21 @@ impl Writer {
         }
 
         self.sync()?;
-        self.raise_version(Features::SHARED)?;
+        self.mark_shared()?;
         self.unshared = Some(Unshared { offset: self.end, bytes: Vec::new() });
+        Ok(())
+    }
+
+    /// Durably marks the current segment as shared. It is updated in place, because a new segment would need free space.
+    fn mark_shared(&mut self) -> Result<(), Error> {
+        let name = self.segment.name();
+        if let Err(error) = segment::mark_shared(&*self.file) {
+            let error = Error::appending(&name, HEADER_BYTES)(error);
+            return Err(if error.is_transient() { error } else { self.fail(error) });
+        }
+
+        self.file.sync().map_err(|error| self.fail(Error::io("sync", &name)(error)))?;
+        self.segment.is_shared = true;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Fsyncs the journal, and writes the marks that record how much of it is durable.
 //!
 //! An fsync has three steps, so that a caller can let other threads append meanwhile: [`Writer::begin_sync`],
-//! [`PendingSync::run`] and [`Writer::finish_sync`]. Only [plain appends](Writer::is_plain_append) may come between them. The
+//! [`PendingSync::run`] and [`Writer::finish_sync`]. Only appends may come between them, because they never fsync. The
 //! kernel reports a failed write to only one of two concurrent fsyncs, so the other would wrongly succeed.
 
 use std::io;

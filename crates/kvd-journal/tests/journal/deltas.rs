@@ -5,9 +5,9 @@ use kvd_testkit::disk::SimDisk;
 use kvd_types::{Effect, Revision, delta};
 
 use crate::collections::snapshot;
-use crate::formats::{append, assert_matches_fixture, fixtures, replayed, versions};
+use crate::formats::{append, append_unsynced, assert_matches_fixture, fixtures, recovery, replayed, versions};
 use crate::shared::crashed_after;
-use crate::support::{key, put};
+use crate::support::{Commits, key, put};
 
 fn delta(base: u64, old: &str, new: &str) -> Vec<Effect<'static>> {
     let edits = delta::between(old.as_bytes(), new.as_bytes(), usize::MAX).unwrap();
@@ -61,6 +61,30 @@ fn older_directory_accepts_deltas_and_keeps_its_data() {
 
         drop(append(&disk, format, &commits()));
         assert_eq!(versions(&disk, ".journal").last(), Some(&(format + 12)));
+        assert_eq!(replayed(&disk, format), expected);
+    }
+}
+
+#[test]
+fn older_segment_gets_no_deltas_after_a_start_on_a_full_disk() {
+    for version in 1..=9 {
+        let format = (version - 1) % 3 + 1;
+        let disk = fixtures(version);
+        let expected = [replayed(&disk, format), commits()].concat();
+        let old_versions = versions(&disk, ".journal");
+
+        disk.set_capacity(0);
+        let mut writer = recovery(&disk, format).load(&mut Commits::default()).unwrap().resume(0).unwrap();
+        assert!(!writer.has_begun() && writer.space().is_full());
+
+        disk.set_capacity(u64::MAX);
+        writer.ensure_space(|| 0).unwrap();
+        for effects in commits() {
+            append_unsynced(&mut writer, format, &effects);
+        }
+        writer.close(0).unwrap();
+
+        assert_eq!(versions(&disk, ".journal"), [old_versions, vec![format + 12]].concat());
         assert_eq!(replayed(&disk, format), expected);
     }
 }

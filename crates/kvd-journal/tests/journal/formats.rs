@@ -1,5 +1,5 @@
-//! Golden-file tests for each on-disk format version. The fixtures must always open, and the current writer must
-//! reproduce them byte for byte. `KVD_FIXTURES=write` regenerates them; use it only to add a directory for a new
+//! Golden-file tests for each on-disk format version. The fixtures must always open. The current writer must reproduce
+//! their records, and the files of the newest versions byte for byte. `KVD_FIXTURES=write` creates the directory of a new
 //! format.
 
 use std::fs;
@@ -199,10 +199,10 @@ pub(crate) fn fixtures(format: u32) -> SimDisk {
     disk
 }
 
-/// Asserts that the files on `disk` match the fixtures byte for byte, and that they decode to the stored dump.
-pub(crate) fn assert_matches_fixture(format: u32, disk: &SimDisk) {
-    let directory = directory(format);
-    if std::env::var("KVD_FIXTURES").is_ok_and(|value| value == "write") {
+/// Asserts that the files on `disk` have the contents of the fixtures, and that those decode to the stored dump.
+pub(crate) fn assert_matches_fixture(version: u32, disk: &SimDisk) {
+    let directory = directory(version);
+    if std::env::var("KVD_FIXTURES").is_ok_and(|value| value == "write") && !directory.exists() {
         fs::create_dir_all(&directory).unwrap();
         for name in disk.names() {
             fs::write(directory.join(&name), disk.bytes(&name)).unwrap();
@@ -210,12 +210,25 @@ pub(crate) fn assert_matches_fixture(format: u32, disk: &SimDisk) {
         fs::write(directory.join(DUMP), dump(disk)).unwrap();
     }
 
-    let fixture = fixtures(format);
-    assert_eq!(disk.names(), fixture.names());
-    for name in disk.names() {
-        assert!(disk.bytes(&name) == fixture.bytes(&name), "{name} differs from the fixture:\n{}", dump(disk));
-    }
+    let fixture = fixtures(version);
     assert_eq!(dump(&fixture), fs::read_to_string(directory.join(DUMP)).unwrap());
+    assert_eq!(dump(disk), dump(&fixture));
+    assert_eq!(disk.names(), fixture.names());
+
+    // The trailers of versions 4 to 6 lack the count that later versions have.
+    let has_old_trailer = |name: &str| (4..=6).contains(&version) && name.ends_with(".snapshot");
+    for name in disk.names().into_iter().filter(|name| !has_old_trailer(name)) {
+        let mut expected = fixture.bytes(&name);
+        if !name.starts_with("shared-journal") {
+            expected[8] = newest_version(expected[8].into()) as u8;
+        }
+        assert!(disk.bytes(&name) == expected, "{name} differs from the fixture:\n{}", dump(disk));
+    }
+}
+
+/// Returns the version that is written today in place of `version`.
+fn newest_version(version: u32) -> u32 {
+    if matches!(version, 12 | 18) { 18 } else { (version - 1) % 3 + 13 }
 }
 
 #[test]
@@ -401,11 +414,20 @@ pub(crate) fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
 #[test]
 fn formats_4_to_6_match_their_fixtures_and_open() {
     for format in 1..=3 {
-        assert_matches_fixture(format + 3, &with_databases(format));
+        let written = with_databases(format);
+        assert_matches_fixture(format + 3, &written);
         let disk = fixtures(format + 3);
         assert_eq!(versions(&disk, ""), [format + 3; 2]);
         assert_eq!(replayed(&disk, format), commits_in_databases()[1..]);
+
+        assert!(has_databases(&disk, format) && has_databases(&written, format));
+        assert!(!has_databases(&fixtures(format), format));
     }
+}
+
+/// Returns whether the newest snapshot reports a database other than 0.
+fn has_databases(disk: &SimDisk, format: u32) -> bool {
+    append(disk, format, &[]).snapshots().newest().unwrap().unwrap().has_databases()
 }
 
 #[test]
@@ -416,18 +438,18 @@ fn older_directory_accepts_other_databases_and_keeps_its_data() {
         expected.extend(commits_in_databases());
 
         drop(append_in_databases(&disk, format));
-        assert_eq!(versions(&disk, ".journal"), [format, format, format + 3]);
+        assert_eq!(versions(&disk, ".journal"), [format, format, format + 12]);
         assert_eq!(replayed(&disk, format), expected);
     }
 }
 
 #[test]
-fn a_salvaged_journal_keeps_its_databases_and_its_version() {
+fn a_salvaged_journal_keeps_its_databases() {
     let from = SimDisk::new();
     let to = SimDisk::new();
     drop(append_in_databases(&from, 1));
 
     salvage(&from, Arc::new(to.clone()), 7).unwrap();
-    assert_eq!(versions(&to, ""), [4]);
+    assert_eq!(versions(&to, ""), [13]);
     assert_eq!(replayed(&to, 1), commits_in_databases());
 }

@@ -9,9 +9,9 @@ use kvd_types::Revision;
 
 use crate::support::{Commits, Store, key, options, put};
 
-/// Returns the format version in each file's header, ordered by file name.
+/// Returns the base format in each file's header, ordered by file name.
 fn formats(disk: &SimDisk) -> Vec<u32> {
-    disk.names().iter().map(|name| u32::from_le_bytes(disk.bytes(name)[8..12].try_into().unwrap())).collect()
+    disk.names().iter().map(|name| u32::from_le_bytes(disk.bytes(name)[8..12].try_into().unwrap()) - 12).collect()
 }
 
 fn policy() -> Options {

@@ -281,9 +281,7 @@ pub(crate) fn crashed_after(commits: &[Vec<kvd_types::Effect<'static>>]) -> SimD
     }
 
     let disk = disk.copy();
-    for (mut bytes, name) in synced {
-        // A raised version is synced in the segment itself.
-        bytes[8] = disk.bytes(&name)[8];
+    for (bytes, name) in synced {
         disk.put(&name, bytes);
     }
     disk
@@ -320,7 +318,7 @@ fn older_replica_keeps_its_entries_when_it_starts_to_share() {
     let disk = fixtures(3);
     let expected = formats::replayed(&disk, 3);
     formats::append(&disk, 3, &[]).start_sharing().unwrap();
-    assert_eq!(formats::versions(&disk, ".journal").last(), Some(&12));
+    assert_eq!(formats::versions(&disk, ".journal").last(), Some(&18));
     assert_eq!(formats::replayed(&disk, 3), expected);
 }
 
