@@ -373,8 +373,7 @@ mod tests {
 
         // Machine-dependent settings are commented out in the example, but must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
-        let keys = "tokens admin_token_file cert key client_ca address listen secret_file extra_secret_file batch_items_max \
-                    transaction_ops_max memory_max to";
+        let keys = "tokens admin_token_file cert key client_ca address listen secret_file extra_secret_file to";
         let all = keys.split(' ').fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
         settings_of(&all);
 

@@ -93,7 +93,7 @@ pub struct Config {
     /// The limits on client requests. `inbound_bytes_max` is capped according to the memory limit.
     pub limits: Limits,
     /// The limits for Redis clients. They allow more keys per request than the REST `limits`, unless `batch_items_max`
-    /// or `transaction_ops_max` is set explicitly.
+    /// or `transaction_ops_max` differs from its default.
     pub resp_limits: Limits,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
     pub uncapped_inbound_bytes_max: usize,
@@ -108,7 +108,7 @@ pub struct Config {
     /// The schedule of backups. A directory in it is absolute.
     pub backup: Backup,
     pub script: Script,
-    /// `script.memory_max`, if it is set explicitly. Otherwise the long scripts share one budget.
+    /// `script.memory_max`, if it differs from its default. Otherwise the long scripts share one budget.
     pub script_bytes_max: Option<usize>,
     pub slow_log: SlowLog,
     pub history: History,
@@ -253,20 +253,14 @@ pub fn differences(left: &Table, right: &Table) -> Vec<String> {
     known_keys().filter(|name| layer::find(left, name) != layer::find(right, name)).collect()
 }
 
-/// Returns the names and values of the limits that apply to the Redis protocol only when set explicitly.
-pub fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
-    [("limits.batch_items_max", limits.batch_items_max), ("limits.transaction_ops_max", limits.transaction_ops_max)]
-}
-
-/// Warns if `batch_items_max` or `transaction_ops_max` is explicitly set to its REST default, which also limits Redis
-/// clients. Earlier versions of `kvd config init` wrote these values.
-fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
-    counts(resp_limits).into_iter().filter(|count| counts(&Limits::DEFAULT).contains(count)).map(|(name, count)| {
-        format!(
-            "{name} is set to {count}, which also limits Redis clients; to lift the limit for them, remove the \
-             setting and restart kvd"
-        )
-    })
+/// Returns the limits for Redis clients. The default numbers of keys and operations apply only to REST.
+fn resp_limits(limits: &Limits) -> Limits {
+    let for_resp = |count, default| if count == default { KEYS_MAX_DEFAULT } else { count };
+    Limits {
+        batch_items_max: for_resp(limits.batch_items_max, Limits::DEFAULT.batch_items_max),
+        transaction_ops_max: for_resp(limits.transaction_ops_max, Limits::DEFAULT.transaction_ops_max),
+        ..*limits
+    }
 }
 
 /// Reads, merges and validates all configuration sources. An error describes the first problem and names its source.
@@ -339,15 +333,9 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     let table = Table::try_from(&settings).expect("settings are valid TOML");
     let inbound_bytes_max = settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max());
     let limits = Limits { inbound_bytes_max, ..settings.limits };
-    let if_set = |name, count| if layers.value(name).is_some() { count } else { KEYS_MAX_DEFAULT };
-    let resp_limits = Limits {
-        batch_items_max: if_set("limits.batch_items_max", limits.batch_items_max),
-        transaction_ops_max: if_set("limits.transaction_ops_max", limits.transaction_ops_max),
-        ..limits
-    };
+    let is_script_memory_changed = settings.script.memory_max != Script::default().memory_max;
 
     let mut warnings = check::warnings(&settings);
-    warnings.extend(count_warnings(&resp_limits));
     warnings.extend(layers.months_warnings());
     warnings.extend(layers.removed_warning());
 
@@ -370,6 +358,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         console: settings.http.console,
         listed_settings: list_settings(&layers, &table),
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
+        resp_limits: resp_limits(&limits),
         limits,
         uncapped_inbound_bytes_max: settings.limits.inbound_bytes_max,
         durability: (!settings.storage.in_memory).then_some(Durability {
@@ -380,7 +369,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             keep_for: settings.storage.keep_for,
         }),
         backup: settings.backup,
-        script_bytes_max: layers.value("script.memory_max").map(|_| settings.script.memory_max),
+        script_bytes_max: is_script_memory_changed.then_some(settings.script.memory_max),
         script: settings.script,
         slow_log: settings.slow_log,
         history: settings.history,
@@ -394,8 +383,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         file: file.as_ref().and_then(|(path, _)| std::path::absolute(dir.join(path)).ok()),
         tls: settings.tls,
         cluster: settings.cluster,
-        shared_settings: shared::of(&table, &resp_limits),
-        resp_limits,
+        shared_settings: shared::of(&table),
         log: settings.log,
     };
     Ok(Loaded { config, file: file.map(|(path, _)| path), layers, settings: table })
@@ -459,4 +447,28 @@ pub fn addresses(flag: &str, texts: &[String]) -> Result<Vec<Address>, ConfigErr
         addresses.append(&mut resolved);
     }
     Ok(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the effective configuration of a file, without the fields that say where its values come from.
+    fn effective(file: &Path, text: &str) -> String {
+        fs::write(file, text).unwrap();
+        let loaded = load(&CommandLine { file: Some(file), ..CommandLine::default() }).unwrap();
+        let config = Config { listed_settings: Vec::new(), is_listen_set: false, ..loaded.config };
+        format!("{config:#?}")
+    }
+
+    #[test]
+    fn a_setting_that_is_set_to_its_default_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("kvd.toml");
+        let omitted = effective(&file, "");
+
+        let all_defaults = toml::to_string(&settings::Settings::default()).unwrap();
+        assert_eq!(effective(&file, &all_defaults), omitted);
+        assert_eq!(effective(&file, EXAMPLE), omitted);
+    }
 }

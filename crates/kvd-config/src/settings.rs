@@ -115,7 +115,7 @@ pub struct Script {
     /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
     pub time_max: Duration,
-    /// The Lua memory limit for one script, in bytes. It applies only if it is set explicitly.
+    /// The Lua memory limit for one script, in bytes. With the default value, the long scripts share one budget instead.
     #[serde(with = "units::size")]
     pub memory_max: usize,
 }

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvd_types::Limits;
 use toml::Table;
 
-use super::counts;
 use super::layer::find;
 
 /// The names of the settings that must match across members. Connection and buffer limits are excluded because they may
@@ -27,10 +25,7 @@ const NAMES: [&str; 13] = [
 ];
 
 /// Extracts the values of the settings that must match across members.
-pub(super) fn of(settings: &Table, resp_limits: &Limits) -> BTreeMap<String, String> {
+pub(super) fn of(settings: &Table) -> BTreeMap<String, String> {
     let value = |name| find(settings, name).map_or("not set".to_owned(), ToString::to_string);
-    // Include the effective Redis limits too. Explicitly setting a limit to its REST default of 10,000 changes it for
-    // Redis clients, which the values in `settings` would not show.
-    let resp = counts(resp_limits).map(|(name, count)| (format!("{name} for the Redis protocol"), count.to_string()));
-    NAMES.iter().map(|name| ((*name).to_owned(), value(name))).chain(resp).collect()
+    NAMES.iter().map(|name| ((*name).to_owned(), value(name))).collect()
 }

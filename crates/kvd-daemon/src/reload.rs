@@ -45,9 +45,6 @@ pub(crate) struct Reload {
     source: Arc<ConfigSource>,
     /// All settings at startup.
     started: Table,
-    /// The per-request key limits for Redis clients at startup. They are recorded separately because they depend on
-    /// whether the settings were set explicitly, which `started` does not record.
-    started_resp_counts: [(&'static str, usize); 2],
     /// The configuration currently in effect.
     current: Mutex<Config>,
     logging: Logging,
@@ -58,8 +55,7 @@ pub(crate) struct Reload {
 impl Reload {
     pub(crate) fn new(source: Arc<ConfigSource>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
         let current = Mutex::new(loaded.config.clone());
-        let started_resp_counts = kvd_config::counts(&loaded.config.resp_limits);
-        Reload { source, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
+        Reload { source, started: loaded.settings.clone(), current, logging, log }
     }
 
     async fn read_and(
@@ -102,14 +98,9 @@ impl Reload {
             warn!("{warning}");
         }
 
-        let mut changed = kvd_config::differences(&self.started, &loaded.settings);
-        for count @ (name, _) in kvd_config::counts(&config.resp_limits) {
-            if !self.started_resp_counts.contains(&count) && !changed.iter().any(|listed| listed == name) {
-                changed.push(name.to_owned());
-            }
-        }
-
         *self.current() = config;
+
+        let mut changed = kvd_config::differences(&self.started, &loaded.settings);
         changed.retain(|name| !RELOADABLE.contains(&name.as_str()));
         changed.extend(kept.into_iter().map(str::to_owned));
         Ok(changed)

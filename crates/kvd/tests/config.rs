@@ -438,10 +438,8 @@ fn config_show_prints_an_equivalent_file() {
 
     let check = check.file("shown.toml", &shown);
     let (code, reloaded, stderr) = config(&check, &["show", "--config", "shown.toml"]);
-    // The file sets the two count limits explicitly, so they now apply to Redis clients too.
-    let (warnings, settings): (Vec<_>, Vec<_>) = reloaded.lines().partition(|line| line.contains("Redis clients"));
-    assert_eq!((code, warnings.len(), stderr.as_str()), (Some(0), 2, ""));
-    assert_eq!(settings, without_origin.lines().collect::<Vec<_>>());
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    assert_eq!(reloaded, without_origin);
 }
 
 #[test]

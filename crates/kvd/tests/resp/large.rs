@@ -83,18 +83,20 @@ fn transaction_accepts_many_commands() {
 }
 
 #[test]
-fn explicit_default_limits_apply_to_resp() {
-    let server =
-        Server::start_with(&["--set", "limits.batch_items_max=10000", "--set", "limits.transaction_ops_max=10000"]);
+fn only_limits_that_differ_from_their_defaults_apply_to_resp() {
+    let server = Server::start_with(&["--set=limits.batch_items_max=10000", "--set=limits.transaction_ops_max=10000"]);
+    assert_eq!(set_all(&mut open(&server)), "OK");
+
+    let server = Server::start_with(&["--set=limits.batch_items_max=9999", "--set=limits.transaction_ops_max=9999"]);
     let mut client = open(&server);
     assert_eq!(
         set_all(&mut client),
-        "(error) ERR batch_items_max is 10000, but this request has 12000; send fewer items at once, or raise that limit"
+        "(error) ERR batch_items_max is 9999, but this request has 12000; send fewer items at once, or raise that limit"
     );
     let refused = with_keys(&mut client, &["WATCH"]).to_string();
     assert_eq!(
         refused,
-        "(error) ERR transaction_ops_max is 10000, but this request has 10001; use a smaller transaction, \
+        "(error) ERR transaction_ops_max is 9999, but this request has 10000; use a smaller transaction, \
          or raise that limit"
     );
 }
@@ -192,28 +194,4 @@ fn a_full_server_admits_commits_that_free_memory() {
 #[test]
 fn full_partitions_admit_commits_that_free_memory() {
     check_freeing_commits(&Nodes::start_with(4, 1, &["--set", "memory.max=16MiB"])[0]);
-}
-
-#[test]
-fn explicit_default_limits_cause_a_warning_and_removing_them_needs_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("kvd.toml");
-    std::fs::write(&file, "[limits]\nbatch_items_max = 10000\ntransaction_ops_max = 10000\n").unwrap();
-    let mut server = Server::start_with(&["--config", file.to_str().unwrap()]);
-    assert_eq!(server.log().matches("is set to 10000, which also limits Redis clients").count(), 2);
-
-    let reload = |server: &Server| {
-        let mut command = server.launch().command("kvd");
-        String::from_utf8(command.args(["reload", "--data-dir"]).arg(server.data_dir()).output().unwrap().stdout)
-            .unwrap()
-    };
-    assert!(reload(&server).contains("all settings are in effect"));
-
-    std::fs::write(&file, "").unwrap();
-    let output = reload(&server);
-    assert!(output.ends_with("): limits.batch_items_max, limits.transaction_ops_max\n"), "{output}");
-
-    server.stop();
-    server.restart();
-    assert_eq!(set_all(&mut open(&server)), "OK");
 }

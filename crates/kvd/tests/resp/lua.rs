@@ -143,12 +143,12 @@ fn failed_script_discards_its_writes_and_messages() {
         ("50s", "error('no')", "user_script:1: no"),
         ("50s", "redis.call('lpush', 'l', 1) redis.call('fcall', 'f', 0)", "not allowed from script"),
         ("50s", "local s = 'x' while true do s = s .. s end", "raise script.memory_max"),
-        ("50s", "for i = 1, 10001 do redis.pcall('set', i, i) end", "10000"),
+        ("50s", "for i = 1, 10000 do redis.pcall('set', i, i) end", "9999"),
         ("200ms", "while true do pcall(function() while true do end end) end", HANGS),
         ("200ms", "string.find(('a'):rep(60), ('a?'):rep(60) .. ('a'):rep(60) .. 'b')", HANGS),
     ] {
         let time_max = format!("script.time_max={time_max}");
-        let server = Server::start_with(&["--set", &time_max, "--set", "limits.batch_items_max=10000"]);
+        let server = Server::start_with(&["--set", &time_max, "--set", "limits.batch_items_max=9999"]);
         let [mut client, mut subscriber] = [connect(&server), connect(&server)];
         subscriber.run_line("SUBSCRIBE c");
 
@@ -335,7 +335,8 @@ fn the_memory_of_scripts_follows_the_settings() {
         (&["--set=memory.max=64MiB"][..], "more than 33554432 bytes"),
         (&["--set=memory.max=64MiB", "--set=script.memory_max=64MiB"], "(integer) 40"),
         (&["--set=memory.max=1GiB"], "(integer) 40"),
-        (&["--set=memory.max=1GiB", "--set=script.memory_max=16MiB"], "more than 16777216 bytes"),
+        (&["--set=memory.max=1GiB", "--set=script.memory_max=16MiB"], "(integer) 40"),
+        (&["--set=memory.max=1GiB", "--set=script.memory_max=15MiB"], "more than 15728640 bytes"),
     ] {
         let server = Server::start_with(&[&["--set=script.time_max=50s"], settings].concat());
         let reply = eval(&mut connect(&server), ALLOCATES);
