@@ -19,20 +19,6 @@ pub(crate) struct Setting {
     /// Parses a value in Redis's notation, and stores it. An invalid value changes nothing.
     set: fn(&mut Values, &str) -> Result<(), String>,
     differs: fn(&Values, &Values) -> bool,
-    skip: Skip,
-    /// Whether CONFIG SET accepts [`DEFAULT`].
-    accepts_default: bool,
-    /// Whether the previous override stays if the cluster replicates a value that this version cannot parse.
-    keeps_last_valid: bool,
-}
-
-/// When CONFIG SET has nothing to change. It then replicates nothing, and so also succeeds inside MULTI in a cluster.
-enum Skip {
-    Never,
-    /// The value is in effect on this server.
-    IfInEffect,
-    /// The value is in effect on all members. They can be configured differently, so only an override proves that.
-    IfInEffectEverywhere,
 }
 
 static SETTINGS: [Setting; 5] = [
@@ -41,45 +27,30 @@ static SETTINGS: [Setting; 5] = [
         redis_name: "maxmemory",
         set: |values, text| parse_max(text).map(|bytes| values.memory.max = (bytes > 0).then_some(bytes)),
         differs: |a, b| a.memory.max != b.memory.max,
-        skip: Skip::IfInEffectEverywhere,
-        accepts_default: true,
-        keeps_last_valid: true,
     },
     Setting {
         name: "memory.policy",
         redis_name: "maxmemory-policy",
         set: |values, text| parse_policy(text).map(|policy| values.memory.policy = policy),
         differs: |a, b| a.memory.policy != b.memory.policy,
-        skip: Skip::IfInEffectEverywhere,
-        accepts_default: true,
-        keeps_last_valid: true,
     },
     Setting {
         name: "resp.notify",
         redis_name: "notify-keyspace-events",
         set: |values, text| text.parse().map(|events| values.events = events).map_err(str::to_owned),
         differs: |a, b| a.events != b.events,
-        skip: Skip::IfInEffect,
-        accepts_default: false,
-        keeps_last_valid: false,
     },
     Setting {
         name: "slow_log.threshold",
         redis_name: "slowlog-log-slower-than",
         set: |values, text| parse_threshold(text).map(|threshold| values.slow_log.threshold = threshold),
         differs: |a, b| a.slow_log.threshold != b.slow_log.threshold,
-        skip: Skip::Never,
-        accepts_default: true,
-        keeps_last_valid: false,
     },
     Setting {
         name: "slow_log.entries_max",
         redis_name: "slowlog-max-len",
         set: |values, text| parse_entries_max(text).map(|entries| values.slow_log.entries_max = entries),
         differs: |a, b| a.slow_log.entries_max != b.slow_log.entries_max,
-        skip: Skip::Never,
-        accepts_default: true,
-        keeps_last_valid: false,
     },
 ];
 
@@ -138,25 +109,18 @@ impl LiveSettings {
         overridden.map(|setting| setting.name).collect()
     }
 
-    /// Validates a value of CONFIG SET, and returns whether it must be applied.
-    pub(crate) fn is_change(&self, setting: &Setting, text: &str, is_member: bool) -> Result<bool, String> {
-        let has_override = self.overrides.contains_key(setting.name);
-        if setting.accepts_default && text.eq_ignore_ascii_case(DEFAULT) {
-            return Ok(has_override || matches!(setting.skip, Skip::Never));
+    /// Validates a value of CONFIG SET, and returns whether it changes this server's settings.
+    pub(crate) fn is_change(&self, setting: &Setting, text: &str) -> Result<bool, String> {
+        if text.eq_ignore_ascii_case(DEFAULT) {
+            return Ok(self.overrides.contains_key(setting.name));
         }
 
         let mut next = self.current.clone();
         (setting.set)(&mut next, text)?;
-        let differs = (setting.differs)(&self.current, &next);
-
-        Ok(match setting.skip {
-            Skip::Never => true,
-            Skip::IfInEffect => differs,
-            Skip::IfInEffectEverywhere => differs || (is_member && !has_override),
-        })
+        Ok((setting.differs)(&self.current, &next))
     }
 
-    /// Applies the overrides found in `entries`.
+    /// Applies the overrides found in `entries`. A value that this version cannot parse leaves the previous override.
     pub(crate) fn adopt(&mut self, entries: &ReplicatedEntries) {
         for setting in &SETTINGS {
             let Some(text) = EntryKind::Setting(setting.name).decode(entries) else { continue };
@@ -164,9 +128,6 @@ impl LiveSettings {
                 self.overrides.remove(setting.name);
             } else if let Err(reason) = (setting.set)(&mut self.current, &text) {
                 error!("this version cannot apply the stored {} setting: {reason}", setting.redis_name);
-                if !setting.keeps_last_valid {
-                    self.overrides.remove(setting.name);
-                }
             } else {
                 self.overrides.insert(setting.name, text.into_owned());
             }
@@ -258,8 +219,6 @@ fn parse_entries_max(text: &str) -> Result<usize, String> {
 mod tests {
     use super::*;
 
-    const IS_MEMBER: bool = true;
-
     /// Returns the settings of a server that has 100 MiB of memory and otherwise the defaults.
     fn settings() -> LiveSettings {
         let memory = Memory { max: Some(100 << 20), policy: MemoryPolicy::Reject };
@@ -276,51 +235,42 @@ mod tests {
         settings.adopt(&EntryKind::Setting(name).encode(Some(text)));
     }
 
-    #[test]
-    fn config_set_skips_only_the_values_that_change_nothing() {
-        for (redis_name, overriding, text, is_member, is_change) in [
-            ("maxmemory", None, "100mb", !IS_MEMBER, false),
-            ("maxmemory", None, "100mb", IS_MEMBER, true),
-            ("maxmemory", None, "0", !IS_MEMBER, true),
-            ("maxmemory", None, "default", IS_MEMBER, false),
-            ("maxmemory", Some("100mb"), "DEFAULT", !IS_MEMBER, true),
-            ("maxmemory", Some("1gb"), "1024mb", IS_MEMBER, false),
-            ("maxmemory-policy", None, "noeviction", IS_MEMBER, true),
-            ("maxmemory-policy", Some("allkeys-lru"), "allkeys-lfu", IS_MEMBER, false),
-            ("notify-keyspace-events", None, "", IS_MEMBER, false),
-            ("notify-keyspace-events", Some("Ex"), "", IS_MEMBER, true),
-            ("slowlog-max-len", Some("5"), "5", !IS_MEMBER, true),
-            ("slowlog-log-slower-than", None, "default", !IS_MEMBER, true),
-        ] {
-            let setting = Setting::with_redis_name(redis_name.as_bytes()).unwrap();
-            let mut settings = settings();
-            settings.adopt(&EntryKind::Setting(setting.name).encode(overriding));
+    /// The name of each setting, a value that is in effect, and another value. The names are also those of the replicated
+    /// entries, so they must never change.
+    const VALUES: [(&str, &str, &str); SETTINGS.len()] = [
+        ("memory.max", "100mb", "1gb"),
+        ("memory.policy", "noeviction", "allkeys-lfu"),
+        ("resp.notify", "", "Ex"),
+        ("slow_log.threshold", "10000", "-1"),
+        ("slow_log.entries_max", "128", "5"),
+    ];
 
-            assert_eq!(
-                settings.is_change(setting, text, is_member),
-                Ok(is_change),
-                "{redis_name} {overriding:?} {text}"
-            );
+    #[test]
+    fn only_another_value_or_the_removal_of_an_override_is_a_change() {
+        for (setting, (name, configured, other)) in SETTINGS.iter().zip(VALUES) {
+            let mut settings = settings();
+            let changes = |settings: &LiveSettings| {
+                [configured, other, "DEFAULT"].map(|text| settings.is_change(setting, text).unwrap())
+            };
+            assert_eq!(changes(&settings), [false, true, false], "{name}");
+
+            adopt(&mut settings, name, other);
+            assert_eq!(changes(&settings), [true, false, true], "{name}");
+
+            adopt(&mut settings, name, DEFAULT);
+            assert_eq!(changes(&settings), [false, true, false], "{name}");
         }
     }
 
-    /// The names are also those of the replicated entries, so they must never change.
     #[test]
-    fn an_unknown_replicated_value_keeps_only_an_override_of_memory() {
-        for (name, text, is_kept) in [
-            ("memory.max", "1gb", true),
-            ("memory.policy", "allkeys-lfu", true),
-            ("resp.notify", "Ex", false),
-            ("slow_log.threshold", "-1", false),
-            ("slow_log.entries_max", "5", false),
-        ] {
+    fn an_unknown_replicated_value_keeps_the_previous_override() {
+        for (name, _, other) in VALUES {
             let mut settings = settings();
-            adopt(&mut settings, name, text);
-            adopt(&mut settings, "unknown.setting", text);
-            assert_eq!(settings.overridden(), [name]);
-
+            adopt(&mut settings, name, other);
+            adopt(&mut settings, "unknown.setting", other);
             adopt(&mut settings, name, "?");
-            assert_eq!(settings.overridden() == [name], is_kept, "{name}");
+
+            assert_eq!(settings.overridden(), [name]);
         }
     }
 

@@ -73,10 +73,15 @@ pub(crate) fn get(output: &mut Output, server: &ServerState, patterns: &[&[u8]])
 
 /// Validates a CONFIG SET, and returns an entry for each setting that it changes. Fails if a setting is unknown, is
 /// named twice, cannot be changed, or has an invalid value.
-pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<ReplicatedEntries, RespError> {
+pub(crate) fn set(
+    server: &ServerState,
+    pairs: &[(&[u8], &[u8])],
+    is_in_exec: bool,
+) -> Result<ReplicatedEntries, RespError> {
     let mut entries = ReplicatedEntries::new();
     let settings = settings(server);
-    let is_member = server.member().is_some();
+    // A member replicates even a value that it has already, because the other members can be configured differently.
+    let is_replicated = server.member().is_some() && !is_in_exec;
 
     for (index, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
@@ -93,7 +98,8 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Repl
 
         if let Some(setting) = Setting::with_redis_name(name) {
             let text = String::from_utf8_lossy(value);
-            if server.live_settings().is_change(setting, &text, is_member).map_err(|reason| failed(&reason))? {
+            let is_change = server.live_settings().is_change(setting, &text).map_err(|reason| failed(&reason))?;
+            if is_change || is_replicated {
                 entries.extend(EntryKind::Setting(setting.name).encode(Some(&text)));
             }
         } else if current.as_bytes() != *value {

@@ -148,3 +148,26 @@ fn reload_names_each_edit_that_the_cluster_overrides() {
     assert!(!outcome.stderr.contains("changed from"), "{}", outcome.stderr);
     assert_eq!(outcome.stdout, INCOMPLETE);
 }
+
+#[test]
+fn a_member_replicates_a_value_that_its_configuration_has_already() {
+    let mut nodes = Nodes::unpartitioned_with(1, &["--set=resp.notify=Ex"]);
+    let mut connection = RespConnection::open(nodes[0].resp_address());
+    for (events, expected) in [("Ex", "OK"), ("Kg", "outside of MULTI")] {
+        connection.run_line("MULTI");
+        connection.run_line(&format!("CONFIG SET notify-keyspace-events {events}"));
+        let reply = connection.run_line("EXEC");
+        assert!(reply.contains(expected), "{reply}");
+    }
+    assert_eq!(connection.run_line("CONFIG SET notify-keyspace-events Ex"), "OK");
+
+    nodes[0].stop();
+    nodes[0].launch_mut().args.push("--set=resp.notify=Kg".into());
+    nodes[0].restart();
+
+    let run = |line: &str| RespConnection::open(nodes[0].resp_address()).run_line(line);
+    nodes.until_health(0, |_| run("CONFIG GET notify-keyspace-events").contains("xE"));
+
+    assert_eq!(run("CONFIG SET notify-keyspace-events default"), "OK");
+    nodes.until_health(0, |_| run("CONFIG GET notify-keyspace-events").contains("gK"));
+}

@@ -16,7 +16,7 @@ pub(crate) async fn configure(
     is_in_exec: bool,
 ) -> Result<(), RespError> {
     session.authorize(&Access::Control("config set", &settings::audit_subject(session.server, pairs)))?;
-    let entries = settings::set(session.server, pairs)?;
+    let entries = settings::set(session.server, pairs, is_in_exec)?;
     if entries.is_empty() {
         return Ok(());
     }
