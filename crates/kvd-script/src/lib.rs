@@ -6,6 +6,7 @@
 //! | `script`, `run` | input and result types |
 //! | `interpreter` | finding a Lua state for each run |
 //! | `pool` | keeping the idle states of all threads within one limit |
+//! | `disposal` | freeing large states in the background |
 //! | `state` | compiling and running scripts in a Lua state |
 //! | `function` | loading function libraries |
 //! | `variables` | detecting changes to the variables of a library |
@@ -18,6 +19,7 @@
 
 mod context;
 mod convert;
+mod disposal;
 mod fault;
 mod function;
 mod hook;

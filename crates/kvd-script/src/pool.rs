@@ -9,9 +9,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::disposal::Disposal;
 use crate::script::Digest;
 use crate::state::State;
 
@@ -21,8 +21,6 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 const IN_USE_TIME: Duration = Duration::from_secs(1);
 /// The granularity of a state's charge. Most runs leave the charge as it is, and so do not write to the shared total.
 const CHARGE_STEP_BYTES: usize = 64 << 10;
-/// The most memory that a thread frees itself, which takes less than a millisecond.
-const FREED_BYTES_MAX: usize = 1 << 20;
 
 /// The compiled code of a server.
 pub struct Pool {
@@ -32,6 +30,7 @@ pub struct Pool {
     /// The sum of the charges of all states, including those that are running.
     bytes: Arc<AtomicUsize>,
     bytes_max: Box<dyn Fn() -> usize + Send + Sync>,
+    disposal: Disposal<Vec<Kept>>,
 }
 
 /// Idle states, in the order of their last use.
@@ -115,7 +114,13 @@ impl Pool {
     pub fn new(bytes_max: impl Fn() -> usize + Send + Sync + 'static) -> Arc<Pool> {
         let common = Arc::<Shelf>::default();
         let shelves = RwLock::new(vec![Arc::clone(&common)]);
-        Arc::new(Pool { common, shelves, bytes: Arc::default(), bytes_max: Box::new(bytes_max) })
+        Arc::new(Pool {
+            common,
+            shelves,
+            bytes: Arc::default(),
+            bytes_max: Box::new(bytes_max),
+            disposal: Disposal::new(),
+        })
     }
 
     /// Returns the memory that the states may occupy between their runs, including garbage.
@@ -125,7 +130,7 @@ impl Pool {
 
     /// Removes all idle states.
     pub fn clear(&self) {
-        free(self.shelves().iter().flat_map(|shelf| std::mem::take(&mut *shelf.states())).collect());
+        self.free(self.shelves().iter().flat_map(|shelf| std::mem::take(&mut *shelf.states())).collect());
     }
 
     pub(crate) fn common_shelf(&self) -> &Arc<Shelf> {
@@ -172,7 +177,7 @@ impl Pool {
 
     /// Frees a state that has been taken.
     pub(crate) fn remove(&self, kept: Kept) {
-        free(vec![kept]);
+        self.free(vec![kept]);
     }
 
     /// Removes the states that have long been idle, and those of `home` whose code has run only once. Clients that generate a new
@@ -185,7 +190,7 @@ impl Pool {
             let is_unused = |kept: &mut Kept| is_home && !kept.is_reused || now - kept.used_at > IDLE_TIME_MAX;
             removed.extend(shelf.states().extract_if(.., is_unused));
         }
-        free(removed);
+        self.free(removed);
     }
 
     fn evict(&self) {
@@ -197,7 +202,17 @@ impl Pool {
             kept.charge.set(0);
             evicted.push(kept);
         }
-        free(evicted);
+        self.free(evicted);
+    }
+
+    /// Frees states, in the background if they are large. The backlog there has the same limit as the pool.
+    fn free(&self, mut removed: Vec<Kept>) {
+        for kept in &mut removed {
+            kept.charge.set(0);
+        }
+
+        let bytes = removed.iter().map(|kept| kept.state.used_bytes()).sum();
+        self.disposal.free(removed, bytes, &self.bytes_max);
     }
 
     /// Takes the least recently used state. If all states are in use, it takes a random one instead. Scripts that run in turn
@@ -225,14 +240,4 @@ impl Pool {
 /// Returns the memory of a state. A quarter is added for the rounding of Lua's blocks, and for the memory outside Lua.
 fn charge_of(state: &State) -> usize {
     (state.idle_bytes_max() / 4 * 5).next_multiple_of(CHARGE_STEP_BYTES)
-}
-
-/// Frees states, on a separate thread if they are large.
-fn free(removed: Vec<Kept>) {
-    let states: Vec<_> = removed.into_iter().map(|kept| kept.state).collect();
-    let bytes: usize = states.iter().map(|state| state.used_bytes()).sum();
-    if bytes > FREED_BYTES_MAX {
-        // If no thread can start, this thread frees the states as it drops the closure.
-        let _ = thread::Builder::new().name("kvd-free".into()).spawn(move || drop(states));
-    }
 }
