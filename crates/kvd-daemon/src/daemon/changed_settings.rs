@@ -1,5 +1,4 @@
-//! Names the settings that a reload has changed. It compares the server's lists of settings from before and after the reload,
-//! which also works with servers of older versions.
+//! Names the settings that a reload has changed. It compares the server's lists of settings from before and after the reload.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;

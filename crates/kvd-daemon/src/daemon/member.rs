@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::Method;
 use kvd_config::Config;
 use kvd_store::CLUSTER;
 use serde::Deserialize;
@@ -51,8 +51,7 @@ impl RunningServer {
         self.instance.dir()
     }
 
-    /// Returns the paths of the server's configuration files, or `None` if the server's version is too old to record
-    /// them.
+    /// Returns the paths of the server's configuration files.
     pub(crate) fn sources(&self) -> Option<&Sources> {
         self.ready.sources.as_ref()
     }
@@ -63,9 +62,6 @@ impl RunningServer {
         let answer = send_request(&self.instance, &self.ready, method, path, body.into())?;
         if answer.status().is_success() {
             return Ok(answer.into_body());
-        }
-        if answer.status() == StatusCode::NOT_FOUND {
-            bail!("the server is running an older version: run `kvd restart` and try again");
         }
         match serde_json::from_slice::<ErrorBody>(answer.body()) {
             Ok(ErrorBody { detail }) => bail!("{detail}"),

@@ -38,7 +38,6 @@ impl OwnSettings<'_> {
 
     /// Returns a warning for each source of this command that the server does not use.
     pub(super) fn unapplied(&self, ready: &Ready) -> Vec<String> {
-        // Servers of older versions do not record their sources.
         let Some(sources) = &ready.sources else { return Vec::new() };
         let mut warnings = Vec::from_iter(self.unapplied_file(ready, sources));
 

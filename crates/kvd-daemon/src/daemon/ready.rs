@@ -52,10 +52,10 @@ pub(crate) struct Ready {
     /// The parameters for a restart. Absent for a foreground server, and on the startup line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) launch: Option<Launch>,
-    /// The server's configuration files. Absent on the startup line, and for a server of an older version.
+    /// The server's configuration files. Absent on the startup line, and possibly in a file that an earlier release has left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sources: Option<Sources>,
-    /// The settings that the next start must not omit. Absent on the startup line, and for a server of an older version.
+    /// The settings that the next start must not omit. Absent on the startup line, and in the files of 0.6 and earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) safeguards: Option<Safeguards>,
 }

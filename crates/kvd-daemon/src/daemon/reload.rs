@@ -17,7 +17,7 @@ use super::admin_client::send_request;
 use super::changed_settings::ListedSettings;
 use super::running::{self, ready_servers};
 use super::switch::{while_requesting, withdraw_request};
-use super::{Instance, OwnSettings, Ready, ServerSelector};
+use super::{Instance, OwnSettings, Ready, ServerSelector, Sources};
 use crate::{note, print_line, print_warnings};
 
 /// The relevant fields of a reload response.
@@ -106,11 +106,7 @@ fn switch_file(instance: &Instance, ready: &Ready, own: &OwnSettings<'_>, file: 
 
     let shown = file.display();
     if !Ready::read(instance)?.is_some_and(|ready| own.is_read_by(&ready)) {
-        bail!(
-            "the server did not confirm the switch to {shown}, probably because it runs an older version. Restart it with \
-             `--config {}`",
-            quoted(file)
-        );
+        bail!("the server did not confirm the switch to {shown}. Restart it with `--config {}`", quoted(file));
     }
 
     note(&format!("the server now reads {shown}"));
@@ -176,7 +172,7 @@ fn check_certificate(instance: &Instance, needs_restart: &[String]) -> anyhow::R
 }
 
 /// Reloads the selected servers after the token file `tokens` has changed. If no selected server is running but other
-/// servers may use that file, returns a message with the commands to reload them.
+/// servers use that file, returns a message with the commands to reload them.
 pub(crate) fn reload_running(loaded: &Loaded, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
     let config = &loaded.config;
     let mut is_reloaded = false;
@@ -191,18 +187,15 @@ pub(crate) fn reload_running(loaded: &Loaded, which: &ServerSelector, tokens: &P
     }
 
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    // Servers of older versions do not record their configuration files, so assume that they may use this token file.
-    let may_use = |ready: &Ready| {
-        ready
-            .sources
-            .as_ref()
-            .is_none_or(|sources| sources.tokens_file().is_some_and(|file| real(&file) == real(tokens)))
+    let uses_file = |ready: &Ready| {
+        let file = ready.sources.as_ref().and_then(Sources::tokens_file);
+        file.is_some_and(|file| real(&file) == real(tokens))
     };
 
-    let mut others: Vec<_> = ready_servers().filter(|(_, ready)| may_use(ready)).collect();
+    let mut others: Vec<_> = ready_servers().filter(|(_, ready)| uses_file(ready)).collect();
     // A reload does not change the tokens of a cluster.
     if let Some(local) = which.find_local(loaded)
-        && Ready::read(&local)?.is_some_and(|ready| may_use(&ready) && ready.policy != CLUSTER)
+        && Ready::read(&local)?.is_some_and(|ready| uses_file(&ready) && ready.policy != CLUSTER)
     {
         request_reload(&local)?;
         others.retain(|(instance, _)| *instance != local);
