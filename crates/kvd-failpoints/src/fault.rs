@@ -82,6 +82,8 @@ pub enum Fault {
     CommitAnnouncedEarly,
     /// Keys expire by the leader's own clock instead of the quorum's.
     OwnClock,
+    /// A wiped member becomes a voter, and its old ID stays one too.
+    OldVoterStays,
 
     // Bugs in kvd-two-phase.
     /// A `Prepare` message may be delivered twice, so an attempt ID no longer identifies a single lock.

@@ -20,6 +20,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvd_failpoints::failpoint;
 use openraft::{ChangeMembers, Precondition, RaftMetrics};
 use tokio::time::timeout;
 use tracing::info;
@@ -164,7 +165,7 @@ impl Cluster {
         let old = self.predecessors(&members, successor);
         let ids =
             |votes: bool| old.iter().filter(|old| old.is_voter == votes).map(|old| old.id).collect::<BTreeSet<_>>();
-        let voters = ids(true);
+        let voters = if failpoint!(OldVoterStays) { BTreeSet::new() } else { ids(true) };
         let learners = ids(false);
         if let Some(placement) = self.layout().and_then(|layout| layout.inherited(&voters, id)) {
             self.set_placement(placement).await?;

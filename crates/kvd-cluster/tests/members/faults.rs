@@ -421,7 +421,7 @@ async fn acknowledged_writes_survive_random_faults() {
 }
 
 /// Runs a test that injects a bug, and removes the bug afterwards. The test need not stop its members.
-fn run_alone(test: impl Future<Output = ()>) {
+pub(super) fn run_alone(test: impl Future<Output = ()>) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let outcome = runtime.block_on(async {
         let _alone = INJECTION_LOCK.write().await;

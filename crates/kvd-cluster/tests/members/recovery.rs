@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use kvd_cluster::{Cluster, Halt, MemberInfo};
 use kvd_engine::{Engine, Member};
+use kvd_failpoints::{Fault, inject_in_process};
 use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::{Command, Key, Set};
 
-use crate::members::faults::INJECTION_LOCK;
+use crate::members::faults::{INJECTION_LOCK, run_alone};
 use crate::members::group::{Group, config, options, read, write};
 use crate::members::time::until;
 
@@ -374,4 +375,23 @@ async fn a_member_halts_if_its_entries_are_from_another_leader_of_the_same_term(
         group.put("afterwards", "1").await;
         assert!(group.running.values().all(|member| member.cluster.halt().is_none()));
     }
+}
+
+#[test]
+fn the_leader_removes_the_old_id_of_a_wiped_voter() {
+    run_alone(async {
+        let mut group = group_of(3).await;
+        let (_, followers) = group.roles().await;
+        let wiped = followers[0];
+
+        // Earlier releases have left such a membership.
+        inject_in_process(Some(Fault::OldVoterStays));
+        group.stop(wiped).await;
+        group.add(wiped).await;
+        let voters = || group.running.values().find_map(|member| member.cluster.health()).map(|health| health.voters);
+        until("two voters at one address", async || voters().filter(|voters| *voters == 4)).await;
+
+        inject_in_process(None);
+        group.become_healthy(3).await;
+    });
 }

@@ -357,8 +357,24 @@ fn a_log_and_its_vote_survive_every_crash() {
 
 #[test]
 fn member_starts_after_a_kill_while_it_receives_a_snapshot_and_then_a_power_cut() {
+    check_kills_while_receiving(|_| true);
+}
+
+/// Earlier releases created no marker.
+#[test]
+fn member_starts_with_an_unsynced_snapshot_that_has_no_marker() {
+    check_kills_while_receiving(|disk| {
+        let marker = disk.names().into_iter().find(|name| name.ends_with(".unsynced"));
+        marker.inspect(|marker| disk.remove(marker).unwrap()).is_some()
+    });
+}
+
+/// Kills a member at each call while it receives a snapshot, and cuts the power at each call of the next start. `prepare` can
+/// change the disk after the kill, and returns whether to test that case.
+fn check_kills_while_receiving(prepare: impl Fn(&SimDisk) -> bool) {
     const CALLS_MAX: u64 = 50;
 
+    let mut cases = 0;
     for (kill_at, cut_at) in (0..CALLS_MAX).flat_map(|kill_at| (0..CALLS_MAX).map(move |cut_at| (kill_at, cut_at))) {
         let disk = SimDisk::new();
         let mut model = Model::default();
@@ -370,6 +386,10 @@ fn member_starts_after_a_kill_while_it_receives_a_snapshot_and_then_a_power_cut(
         assert!(kill_at < CALLS_MAX - 1 || matches!(received, Err(Error::Closed)), "CALLS_MAX is too low");
         drop(writer);
         disk.restart();
+        if !prepare(&disk) {
+            continue;
+        }
+        cases += 1;
 
         disk.cut_power_after(cut_at);
         let started = member.open(&disk, &disk, &mut model).map(drop);
@@ -382,6 +402,7 @@ fn member_starts_after_a_kill_while_it_receives_a_snapshot_and_then_a_power_cut(
             assert!(restarted.is_ok(), "killed at call {kill_at}, power cut at call {cut_at}: {restarted:?}");
         }
     }
+    assert!(cases > 0);
 }
 
 #[test]
