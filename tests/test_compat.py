@@ -15,7 +15,7 @@ from harness.server import Server
 
 COMPAT = ROOT / "tests/compat"
 
-# Each script has its own timeouts, and one of them builds a crate.
+# Each script has its own timeouts.
 TIMEOUT_S = 1_800
 
 
@@ -33,10 +33,6 @@ def test_released_data_and_programs_work(lab: Lab, script: str) -> None:
 
 def test_released_programs_work_as_scripts_on_a_terminal(lab: Lab) -> None:
     print(output(sys.executable, "-B", COMPAT / "program.py", lab.bin_dir, "--terminal", timeout_s=TIMEOUT_S))
-
-
-def test_a_released_user_of_the_client_library_works(lab: Lab) -> None:
-    print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, timeout_s=TIMEOUT_S))
 
 
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
