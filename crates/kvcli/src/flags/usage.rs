@@ -49,7 +49,7 @@ impl Command {
             Command::Exists(_) | Command::Head(_) | Command::Ttl(_) | Command::Shell => [Used; 5],
             Command::List(list) => [Used, Used, Used, Used, used_if(!list.null)],
             Command::History(_) => [Used, Used, NoTx("listing versions"), Used, Used],
-            Command::Diff(_) => [Used, Used, Refused, Used, Used],
+            Command::Diff(_) => [Used, Used, NoTx("a comparison"), Used, Used],
 
             Command::Delete(delete) => {
                 let tx = no_tx_if(delete.all || delete.prefix.is_some(), "deleting by prefix");
@@ -89,9 +89,9 @@ impl Command {
 
             Command::Export(export) => {
                 let is_env = format == Format::Env && export.format != ExportFormat::Resp;
-                [Used, Used, Refused, Used, used_if(is_env || export.format == ExportFormat::Ndjson)]
+                [Used, Used, NoTx("an export"), Used, used_if(is_env || export.format == ExportFormat::Ndjson)]
             }
-            Command::Import(_) => [Used, Used, Refused, Unused, Used],
+            Command::Import(_) => [Used, Used, NoTx("an import"), Unused, Used],
             Command::Backup(backup) => match &backup.command {
                 BackupCommand::Create { .. } => [Used, Refused, NoTx("a backup or restore"), Used, Used],
                 BackupCommand::List { .. } | BackupCommand::Verify { .. } | BackupCommand::Prune(_) => {
@@ -124,8 +124,8 @@ impl Command {
                 Some(ClientsAction::Close { .. }) => [Used, Unused, Escaped, Unused, Unused],
             },
             Command::Config(config) => match config.action {
-                ConfigAction::Get { .. } => [Used, Unused, Refused, Unused, Used],
-                ConfigAction::Set { .. } => [Used, Unused, Refused, Unused, Unused],
+                ConfigAction::Get { .. } => [Used, Unused, NoTx("`config`"), Unused, Used],
+                ConfigAction::Set { .. } => [Used, Unused, NoTx("`config`"), Unused, Unused],
             },
             Command::Member { .. } => [Used, Unused, Escaped, Unused, Unused],
             Command::Snapshot => [Used, Unused, Unused, Unused, Unused],

@@ -84,7 +84,7 @@ pub(super) fn set(connection: &Connection, output: &mut Output, name: &str, valu
 }
 
 fn run(connection: &Connection, command: &[&str]) -> Result<RedisReply, Failure> {
-    connection.require_no_tx("`config`")?.redis(command).map_err(redis::failure)
+    connection.redis(command).map_err(redis::failure)
 }
 
 fn pairs(reply: &RedisReply) -> Vec<(String, String)> {

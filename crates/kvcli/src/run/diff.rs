@@ -48,7 +48,7 @@ pub(super) fn diff(
     let other_prefix = input::prefix(arguments.other_prefix.as_deref())?;
     let connection = connect()?;
     let database = connection.require_one_database("a comparison")?.number();
-    let client = connection.require_no_tx("a comparison")?.database(database).expect("the database number is valid");
+    let client = connection.client.database(database).expect("the database number is valid");
 
     let mut second = match &arguments.file {
         Some(path) => {

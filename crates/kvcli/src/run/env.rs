@@ -52,7 +52,7 @@ pub(super) fn export(
     arguments: &Export,
 ) -> Result<Exit, Failure> {
     let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
-    let pieces = connection.require_no_tx("an export")?.export(options).map_err(export_refused)?;
+    let pieces = connection.export(options).map_err(export_refused)?;
     let omits_databases = connection.selection.is_none() && prefix.is_empty() && !pieces.other_databases().is_empty();
     if omits_databases || connection.selection == Some(Selection::All) {
         return Err(Failure::usage("a .env file can hold only one database").hint("choose a database with --db N"));

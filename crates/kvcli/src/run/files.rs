@@ -96,7 +96,7 @@ pub(super) fn export(
 /// Returns the client for an export, and the libraries that belong in it. Without a prefix or a database, an export has the whole
 /// store.
 pub(super) fn source(connection: &Connection, prefix: &[u8]) -> Result<(Client, Libraries), Failure> {
-    let client = connection.require_no_tx("an export")?;
+    let client = &connection.client;
     if !prefix.is_empty() || connection.selected_database().is_some() {
         return Ok((client.clone(), Libraries::default()));
     }

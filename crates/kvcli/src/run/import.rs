@@ -252,7 +252,7 @@ pub(super) fn import(
         ImportMode::Replace => kvd_client::ImportMode::Replace,
     };
     let import = kvd_client::Import { mode, skip: arguments.skip, format: file.format };
-    let client = connection.require_no_tx("an import")?;
+    let client = &connection.client;
     // A regular file pauses only while the other databases of a snapshot are skipped.
     let answer = if file.bytes.is_none() || arguments.database.is_some() {
         upload::import(client, import, file.reader)

@@ -124,8 +124,11 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
     let revisions = output.view.is_json().then(|| output.revisions.clone());
     let connect: Connect<'_> = &|| {
         let connection = connect()?;
-        if let Use::NoTx(operation) = cli.command.usage(cli.global.output).tx {
-            connection.require_no_tx(operation)?;
+        if let Use::NoTx(operation) = cli.command.usage(cli.global.output).tx
+            && connection.tx.is_some()
+        {
+            return Err(Failure::usage(format!("{operation} is not supported in an interactive transaction"))
+                .hint("commit or roll back first, or unset KVD_TX and omit --tx to run outside the transaction"));
         }
         Ok(connection.logging_revisions(revisions.as_ref()))
     };
@@ -427,16 +430,6 @@ impl Connection {
             return Err(Failure::usage(format!("{what} needs one database, but all are selected")).hint("use --db N"));
         }
         Ok(self.selected_database().unwrap_or_default())
-    }
-
-    /// Returns the client for an operation that transactions do not support. Fails inside a transaction, so that the
-    /// operation never silently runs outside it.
-    fn require_no_tx(&self, what: &str) -> Result<&Client, Failure> {
-        match self.tx {
-            None => Ok(&self.client),
-            Some(_) => Err(Failure::usage(format!("{what} is not supported in an interactive transaction"))
-                .hint("commit or roll back first, or unset KVD_TX and omit --tx to run outside the transaction")),
-        }
     }
 }
 
