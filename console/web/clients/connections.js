@@ -31,8 +31,8 @@ async function loadReport(member, limit, signal) {
     const { total, clients } = await requestJson("clients", { query: { member, limit }, signal });
     return { total, clients: clients.map((client) => ({ ...client, member, listedAt: performance.now() })) };
   } catch (error) {
-    // The status is 400 for a member that has just been removed, and 404 for a member whose version lacks the route.
-    if (member === undefined || !hasStatus(error, 400, 404, 503)) throw error;
+    // The status is 400 for a member that has just been removed.
+    if (member === undefined || !hasStatus(error, 400, 503)) throw error;
     return missingReport(member, /** @type {Error} */ (error).message);
   }
 }

@@ -19,7 +19,7 @@ pub(crate) enum Exit {
     Usage = 2,
     /// The server is unreachable, did not respond, or is temporarily unavailable.
     NotReachable = 3,
-    /// The server reported an internal error, or is not a kvd server.
+    /// The server reported an internal error, is too old, or is not a kvd server.
     Server = 4,
     /// A precondition failed, or the write conflicted with another write.
     Conflict = 5,
@@ -53,7 +53,7 @@ impl Exit {
             }
             Error::Unreadable { .. } => Exit::BadFile,
             Error::OtherStore { .. } => Exit::Conflict,
-            Error::BadAnswer { .. } => Exit::Server,
+            Error::BadAnswer { .. } | Error::OldServer { .. } => Exit::Server,
             Error::Interrupted { .. } => Exit::Interrupted,
             // The usual exit code of a 404 would report a missing key.
             Error::Refused { .. } if error.code() == Some("no-such-route") => Exit::Usage,
@@ -187,7 +187,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "`kvcli head KEY` shows the type, `kvcli members KEY` prints a collection, and `kvcli get KEY` prints a string",
         ),
         _ if error.code() == Some("no-such-route") => {
-            Some("remove any path from the URL, unless it is a reverse proxy's; otherwise upgrade the server")
+            Some("remove any path from the URL, unless it is a reverse proxy's")
         }
         _ if error.code() == Some("not-an-integer") => Some(
             "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \

@@ -57,7 +57,7 @@ fn only_an_import_of_a_whole_snapshot_loads_its_libraries() {
     assert_eq!(import(&[]).2, 0);
     let mut expected = libraries::libraries("a1");
     expected.sources.insert(b"#!lua name=mylib\nredis.register_function('f', function() return 1 end)".to_vec());
-    assert_eq!(libraries::client(&server).libraries().unwrap(), Some(expected));
+    assert_eq!(libraries::client(&server).libraries().unwrap(), expected);
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod key_formats;
 mod list_ranges;
 mod live;
 mod members;
+mod old_server;
 mod options;
 mod output_files;
 mod pipes;

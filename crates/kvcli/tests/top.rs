@@ -1,7 +1,5 @@
 //! Tests the live view and the snapshots of `top`, and `slow`, against real servers.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::thread;
 
 use kvd_testkit::{RespConnection, Server};
@@ -171,24 +169,4 @@ fn saved_token_may_read_the_slow_log_but_only_an_admin_may_reset_it() {
     assert!(user.json("kvcli slow")["entries"].is_array());
     user.run("kvcli slow --reset", 6);
     user.ok("KVD_TOKEN_FILE=admin kvcli slow --reset");
-}
-
-#[test]
-fn older_server_is_named_as_the_cause() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let user = User::at(format!("http://{}", listener.local_addr().unwrap()));
-    thread::spawn(move || {
-        let body = r#"{"type":"urn:kvd:problem:no-such-route","title":"Not Found","status":404,"code":"no-such-route",
-            "retryable":false,"detail":"no such route"}"#;
-        let head = "HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-type: application/problem+json";
-        for socket in listener.incoming().map(Result::unwrap) {
-            BufReader::new(&socket).lines().map(Result::unwrap).find(String::is_empty);
-            write!(&socket, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
-        }
-    });
-
-    for line in ["kvcli top", "kvcli slow", "kvcli slow --reset"] {
-        let error = user.run(line, 4);
-        assert!(error.contains("is too old") && error.contains("upgrade the server"), "{error}");
-    }
 }

@@ -44,8 +44,7 @@ impl Client {
     /// Returns the store's access mode.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] with the code `mixed-access` if partitions have different modes, or with the code
-    /// `no-such-route` if the server is too old to have access modes.
+    /// Returns [`Error::Refused`] with the code `mixed-access` if partitions have different modes.
     pub async fn access(&self) -> Result<AccessMode, Error> {
         let request = request::bodiless(Method::GET, Uri::from_static(ROUTE));
         let AccessBody { mode, writer, reason } =

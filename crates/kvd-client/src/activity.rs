@@ -14,9 +14,6 @@ impl Client {
     ///
     /// Samples, hot keys and the slow log describe only the server that responds. To observe a cluster, create one
     /// client for each member, because a client with several addresses can fail over between two calls.
-    ///
-    /// # Errors
-    /// Returns [`Error::Refused`] with the code `no-such-route` if the server is too old to record its activity.
     pub async fn samples(&self, since_ms: Option<u64>) -> Result<SamplesAnswer, Error> {
         self.activity(since_ms.map_or("/v1/samples".to_owned(), |since| format!("/v1/samples?since={since}"))).await
     }

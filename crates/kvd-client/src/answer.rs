@@ -191,7 +191,7 @@ pub(crate) fn deleted_of_batch(answer: Incoming) -> Result<Deleted, ResponseErro
 
 /// Returns whether the response reports a missing key. A 404 without `Kvd-Revision` means an unknown route or a server
 /// other than kvd.
-fn is_missing(answer: &Incoming) -> bool {
+pub(crate) fn is_missing(answer: &Incoming) -> bool {
     answer.status == StatusCode::NOT_FOUND && answer.headers.contains_key(KVD_REVISION)
 }
 

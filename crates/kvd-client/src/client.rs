@@ -26,6 +26,7 @@ use crate::members::Members;
 use crate::opening::Openings;
 use crate::request::{self, OneKey};
 use crate::scope::Scope;
+use crate::server_version::INFO_PATH;
 use crate::transport::{Incoming, Outgoing, Upload};
 use crate::{Deleted, Error, ListOptions, RevisionLog, Value, Written, verbs};
 
@@ -200,9 +201,6 @@ impl Client {
     ///
     /// The page is sorted regardless of [`ListOptions::sorted`]. To continue, pass its last key or common prefix to this method,
     /// or pass its cursor to [`page`](Client::page) with `sorted` set.
-    ///
-    /// # Errors
-    /// Returns [`Error::Refused`] with the code `bad-query` if the server is too old to start a listing after a key.
     pub async fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<Listing, Error> {
         self.call_merged(request::page_after(options, &named(&after)?)?).await
     }
@@ -228,15 +226,14 @@ impl Client {
     /// counts once. A member's counts start at 0 when it restarts.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] with status 503 if a member does not respond, or with the code `no-such-route` if the server
-    /// is too old to report totals.
+    /// Returns [`Error::Refused`] with status 503 if a member does not respond.
     pub async fn total_stats(&self) -> Result<StatsAnswer, Error> {
         self.unscoped(request::report(Uri::from_static(kvd_rest::activity::TOTALS_PATH)), answer::document).await
     }
 
     /// Returns the server's version, limits and features.
     pub async fn info(&self) -> Result<InfoAnswer, Error> {
-        self.unscoped(request::report(Uri::from_static("/v1/info")), answer::document).await
+        self.unscoped(request::report(Uri::from_static(INFO_PATH)), answer::document).await
     }
 
     /// Returns the members of the server's cluster. A standalone server reports no members.
@@ -246,9 +243,6 @@ impl Client {
 
     /// Returns the store's redundancy and alarms. A client with several addresses queries a member that is ready, so
     /// that one isolated member does not look like an outage.
-    ///
-    /// # Errors
-    /// Returns [`Error::Refused`] with the code `no-such-route` if the server is too old to report its health.
     pub async fn health(&self) -> Result<HealthAnswer, Error> {
         self.members.probe_again();
         self.unscoped(request::report(Uri::from_static("/v1/health")), answer::document).await

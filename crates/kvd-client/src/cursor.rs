@@ -98,7 +98,7 @@ impl Cursor {
         let request = Watch { reports_gaps: true, ..self.request()? };
         if !client.resumes_exactly {
             match client.open(verbs::watch(&request, self.last_seen.as_deref())).await {
-                Err(error) if is_gone(&error) || is_unsupported(&error) => {}
+                Err(error) if is_gone(&error) => {}
                 opened => return opened,
             }
         }
@@ -122,9 +122,4 @@ impl Cursor {
 
 fn is_gone(error: &Error) -> bool {
     error.status() == Some(StatusCode::GONE)
-}
-
-/// Returns whether the server is too old to know a parameter of the request.
-fn is_unsupported(error: &Error) -> bool {
-    error.code() == Some("bad-query")
 }

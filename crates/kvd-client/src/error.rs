@@ -120,6 +120,18 @@ pub enum Error {
         /// The epoch of the store that the server has now.
         found: String,
     },
+    /// The server is older than this client supports. Of an import, it may have applied a part.
+    #[error(
+        "the server at {address} runs kvd {version}, but this client needs {required} or later; upgrade the server"
+    )]
+    OldServer {
+        /// The server's address.
+        address: String,
+        /// The server's version.
+        version: String,
+        /// The oldest version that this client supports.
+        required: String,
+    },
     /// The response cannot be decoded. The server is not kvd, or it uses a newer protocol.
     #[error("invalid response from {address}: {reason}{}", unknown_outcome(.is_write))]
     BadAnswer {

@@ -9,23 +9,19 @@ use crate::transport::Outgoing;
 use crate::{Client, Error, answer, request};
 
 impl Client {
-    /// Returns the store's function libraries, or `None` if the server is too old to support functions.
+    /// Returns the store's function libraries.
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with status 403 if the client may not list functions.
-    pub async fn libraries(&self) -> Result<Option<Libraries>, Error> {
+    pub async fn libraries(&self) -> Result<Libraries, Error> {
         let request = request::bodiless(Method::GET, Uri::from_static(PATH));
-        match self.unscoped(Outgoing { request, is_write: false }, answer::json).await {
-            Err(error) if error.code() == Some("no-such-route") => Ok(None),
-            libraries => libraries.map(Some),
-        }
+        self.unscoped(Outgoing { request, is_write: false }, answer::json).await
     }
 
     /// Replaces all function libraries of the store atomically.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] with status 422 if the server cannot load a library, or with the code `no-such-route` if it is
-    /// too old to support functions.
+    /// Returns [`Error::Refused`] with status 422 if the server cannot load a library.
     pub async fn set_libraries(&self, libraries: &Libraries) -> Result<(), Error> {
         self.unscoped(outgoing(Method::PUT, libraries), answer::success).await
     }

@@ -92,6 +92,10 @@
 //! An [`Error`] reports whether the request was sent, the server's error code ([`Error::code`]), and whether the call
 //! is safe to retry ([`Error::is_retryable`]).
 //!
+//! # Server versions
+//! The client needs a server of version 0.6 or later, so upgrade servers before clients. A call that an older server cannot
+//! answer correctly fails with [`Error::OldServer`].
+//!
 //! # Retries
 //! The client never causes a write to be applied twice: it fails over only if the first server did not execute the
 //! request. If the connection is lost or the request times out, [`Error::outcome_is_unknown`] reports that the write
@@ -143,6 +147,7 @@ mod request;
 mod retry;
 mod revisions;
 mod scope;
+mod server_version;
 mod stream;
 mod subscription;
 mod tls;

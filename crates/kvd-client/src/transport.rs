@@ -6,8 +6,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body;
@@ -17,16 +18,19 @@ use kvd_rest::queue;
 use kvd_rest::request::RequestHead;
 use tokio::time::Instant;
 
-use crate::Error;
 use crate::address::Address;
 use crate::connector::Connector;
 use crate::error::{Cause, ConfigMismatch};
 use crate::progress::{Progress, TrackedBody};
-use crate::tls;
+use crate::server_version::{self, INFO_PATH, ServerVersion};
+use crate::{Error, request, tls};
 
 /// The idle time after which the client closes a pooled connection. It is well below the server's 5-minute keep-alive
 /// timeout, so a request rarely picks a closed connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time limit for asking a server for its version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +81,7 @@ pub(crate) struct Transport {
     request_timeout: RequestTimeout,
     /// The `Authorization` header that is sent with every request.
     authorization: Option<HeaderValue>,
+    version: ServerVersion,
 }
 
 impl Transport {
@@ -92,7 +97,7 @@ impl Transport {
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .retry_canceled_requests(true)
             .build(connector.clone());
-        Transport { http, connector, address, request_timeout, authorization }
+        Transport { http, connector, address, request_timeout, authorization, version: ServerVersion::default() }
     }
 
     pub(crate) fn with_own_connections(&self) -> Transport {
@@ -111,13 +116,21 @@ impl Transport {
     /// Sends a request and buffers the response. A total timeout is measured from `began`. A pop's wait extends any timeout.
     pub(crate) async fn send(&self, outgoing: Outgoing, began: Instant) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
+        let is_info = outgoing.request.uri().path() == INFO_PATH;
         let progress = Progress::default();
         let timeout = self.request_timeout().saturating_add(outgoing.wait().unwrap_or_default());
-        self.in_time(is_write, began, timeout, &progress, async {
+        let exchange = async {
             let answer = self.begin(outgoing, None, &progress).await?;
             self.finish(answer, is_write, &progress).await
-        })
-        .await
+        };
+        let response = self.in_time(is_write, began, timeout, &progress, exchange).await?;
+
+        if is_info {
+            self.version.check(&self.address, &response)?;
+        } else {
+            self.check_rejection(&response).await?;
+        }
+        Ok(response)
     }
 
     /// Sends a request with a streamed body and buffers the response. No timeout applies.
@@ -125,7 +138,10 @@ impl Transport {
         let is_write = outgoing.is_write;
         let progress = Progress::default();
         let answer = self.begin(outgoing, Some(body), &progress).await?;
-        self.finish(answer, is_write, &progress).await
+        let response = self.finish(answer, is_write, &progress).await?;
+
+        self.check_rejection(&response).await?;
+        Ok(response)
     }
 
     /// Sends a request and returns a successful response with its body unread. An error response is buffered and
@@ -137,14 +153,38 @@ impl Transport {
     ) -> Result<Result<Response<body::Incoming>, Incoming>, Error> {
         let is_write = outgoing.is_write;
         let progress = Progress::default();
-        self.in_time(is_write, began, self.request_timeout(), &progress, async {
+        let exchange = async {
             let answer = self.begin(outgoing, None, &progress).await?;
             if answer.status().is_success() {
                 return Ok(Ok(answer));
             }
             self.finish(answer, is_write, &progress).await.map(Err)
-        })
-        .await
+        };
+        let outcome = self.in_time(is_write, began, self.request_timeout(), &progress, exchange).await?;
+
+        if let Err(response) = &outcome {
+            self.check_rejection(response).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Fails if `response` may be a rejection of an unknown request, and the server is too old.
+    async fn check_rejection(&self, response: &Incoming) -> Result<(), Error> {
+        if server_version::could_be_unknown(response) && !self.version.is_supported() {
+            // Unless the server is too old, its rejection says more than a failure to learn the version.
+            if let Ok(Err(error @ Error::OldServer { .. })) =
+                tokio::time::timeout(VERSION_TIMEOUT, self.ask_version()).await
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the server for its version. The future is boxed, because it is recursive and rarely needed.
+    fn ask_version(&self) -> BoxFuture<'_, Result<(), Error>> {
+        let info = request::report(Uri::from_static(INFO_PATH));
+        Box::pin(async move { self.send(info, Instant::now()).await.map(drop) })
     }
 
     async fn in_time<T>(
@@ -172,6 +212,10 @@ impl Transport {
         progress: &Progress,
     ) -> Result<Response<body::Incoming>, Error> {
         let Outgoing { mut request, is_write } = outgoing;
+        if !self.version.is_supported() && server_version::could_be_misread(&request) {
+            self.ask_version().await?;
+        }
+
         self.address.resolve(&mut request);
         let (mut parts, body) = request.into_parts();
         if let Some(authorization) = &self.authorization {

@@ -197,8 +197,7 @@ impl Watch {
     ///
     /// # Errors
     /// - [`Error::Refused`] with status 410: the server does not retain [`from`](WatchOptions::from), or its files were
-    ///   replaced by an older copy. Servers up to 0.3.0 also report a gap between two connections in this way. Read the
-    ///   current state again and watch from its revision.
+    ///   replaced by an older copy. Read the current state again and watch from its revision.
     /// - [`Error::OtherStore`]: the server now has a different store, whose revisions are unrelated to those seen so
     ///   far.
     /// - Connection errors: the first connection has failed, or all attempts to reconnect have. The next call tries again.

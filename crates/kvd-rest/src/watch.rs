@@ -147,7 +147,7 @@ impl<'a> Watch<'a> {
             url.push_str("&gaps=report");
         }
 
-        // Without these parameters, a server of version 0.6 misreports collections and omits the timelines.
+        // Without these parameters, a server of version 0.6 misreports collections and omits the timelines. Delete them in 0.8.
         url.push_str("&types=all&ids=timeline");
         url
     }

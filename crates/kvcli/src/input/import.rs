@@ -120,7 +120,6 @@ impl ParseErrorSlot {
 
 impl ExportEncoder {
     fn of_records(records: Records, tally: Tally) -> ExportEncoder {
-        // Version 1 lets older servers import a file that turns out to have only strings.
         let line = Cursor::new(b"{\"kvd_export\":1,\"default_ttl\":true}\n".to_vec());
         ExportEncoder {
             records,

@@ -35,20 +35,7 @@ pub(super) fn first_responding<T>(
         match request(&servers[0].client) {
             Ok(result) => return Ok((result, servers)),
             Err(error) if untried > 0 && Exit::of(&error) == Exit::NotReachable => servers.rotate_left(1),
-            Err(error) => return Err(servers[0].failure(error)),
+            Err(error) => return Err(error.into()),
         }
-    }
-}
-
-impl Server {
-    /// Converts the error of an activity request, and explains the error if the server is too old to have the route.
-    pub(super) fn failure(&self, error: Error) -> Failure {
-        if error.code() != Some("no-such-route") {
-            return error.into();
-        }
-        let error =
-            anyhow::anyhow!("the server at {} is too old to report latency, hot keys or slow requests", self.url);
-        Failure::new(Exit::Server, error)
-            .hint("upgrade the server; `kvcli stats --watch` and `kvcli top --largest` also work with older versions")
     }
 }

@@ -100,7 +100,7 @@ pub(super) fn source(connection: &Connection, prefix: &[u8]) -> Result<(Client, 
     if !prefix.is_empty() || connection.selected_database().is_some() {
         return Ok((client.clone(), Libraries::default()));
     }
-    Ok((client.all_databases(), client.libraries().map_err(export_refused)?.unwrap_or_default()))
+    Ok((client.all_databases(), client.libraries().map_err(export_refused)?))
 }
 
 /// Converts an error that occurs before an export starts.
@@ -109,6 +109,7 @@ pub(super) fn export_refused(error: Error) -> Failure {
         Some(StatusCode::FORBIDDEN) => {
             "to export only the keys that you may read, add --db N or a PREFIX; `kvcli whoami` shows your permissions"
         }
+        // A server of version 0.6 cannot export libraries. Delete this arm in 0.8.
         Some(StatusCode::BAD_REQUEST) if error.to_string().contains("libraries") => {
             "to export function libraries, upgrade the server, or use `kvcli backup create`"
         }

@@ -8,18 +8,10 @@ use crate::escape::escape;
 /// The maximum number of partitions that an alarm line lists individually. Above this limit, only their count is shown.
 const LISTED_MAX: usize = 8;
 
-/// Returns one line that says how many member failures the cluster can tolerate. `health` is `None` if the server's
-/// version is too old to report its health.
-pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
-    let Some(health) = health else {
-        return "redundancy unknown: this version of the server does not report it".to_owned();
-    };
-    let has = |code| health.alarms.iter().any(|alarm| alarm.code == code);
-    if has(HealthAlarm::NO_LEADER) {
+/// Returns one line that says how many member failures the cluster can tolerate.
+pub(super) fn summary(health: &HealthAnswer) -> String {
+    if health.alarms.iter().any(|alarm| alarm.code == HealthAlarm::NO_LEADER) {
         return "NOT HEALTHY: writes fail for any data that has no leader".to_owned();
-    }
-    if has(HealthAlarm::OLD_VERSION) {
-        return "redundancy unknown until all members are upgraded".to_owned();
     }
 
     let copies = format!("{} up-to-date {}", health.copies, if health.copies == 1 { "copy" } else { "copies" });
@@ -48,14 +40,12 @@ pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
 }
 
 /// Formats the reasons why writes are refused, grouped like alarms.
-pub(super) fn refusal_lines(health: Option<&HealthAnswer>) -> Vec<String> {
-    grouped_lines("writes refused:", health.map_or(&[], |health| &health.writes_refused))
+pub(super) fn refusal_lines(health: &HealthAnswer) -> Vec<String> {
+    grouped_lines("writes refused:", &health.writes_refused)
 }
 
 /// Formats the zones and any problem with scheduled backups.
-pub(super) fn other_lines(health: Option<&HealthAnswer>) -> Vec<String> {
-    let Some(health) = health else { return Vec::new() };
-
+pub(super) fn other_lines(health: &HealthAnswer) -> Vec<String> {
     let zones = health.zones.iter().map(|(zone, members)| {
         let noun = if members.len() == 1 { "member" } else { "members" };
         let ids: Vec<_> = members.iter().map(u64::to_string).collect();

@@ -7,7 +7,6 @@ use std::path::Path;
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use kvd_client::Libraries;
-use kvd_client::blocking::Client;
 use kvd_files::expand;
 use kvd_rest::body::{Format, Message as _};
 use kvd_rest::import::{END_BYTES, format_of, items_at_end};
@@ -15,7 +14,7 @@ use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 use super::backup::advised;
 use super::export_lines::{KeyLines, Renamed};
 use super::files::{SPINNER, bar_template, note_default_ttl, styled};
-use super::libraries::{count_of_libraries, unsupported};
+use super::libraries::count_of_libraries;
 use super::upload::ImportError;
 use super::{Connect, count_of_keys, selection, upload};
 use crate::exit::{Exit, Failure};
@@ -198,11 +197,6 @@ fn take_libraries(left_out: &SkippedCounts, arguments: &Import) -> Option<Librar
     is_whole.then(|| left_out.take_libraries()).filter(|libraries| !libraries.is_empty())
 }
 
-fn load_libraries(client: &Client, libraries: &Libraries) -> Result<(), Failure> {
-    client.libraries()?.ok_or_else(unsupported)?;
-    Ok(client.add_libraries(libraries)?)
-}
-
 pub(super) fn import(
     connect: Connect<'_>,
     output: &mut Output,
@@ -282,7 +276,8 @@ pub(super) fn import(
 
     let left_out = file.left_out;
     if let Some(libraries) = take_libraries(&left_out, arguments) {
-        load_libraries(client, &libraries)
+        client
+            .add_libraries(&libraries)
             .map_err(|failure| advised(failure, "the keys were imported, but not the function libraries"))?;
         is_empty = false;
         if output.view.is_human_readable() {

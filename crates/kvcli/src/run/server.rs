@@ -83,7 +83,7 @@ pub(super) fn info(client: &Connection, output: &mut Output) -> Result<Exit, Fai
     report(output, &info, render::info)
 }
 
-/// Returns whether the store is partitioned. Uses the feature list, because older servers lack the partitions endpoint.
+/// Returns whether the store is partitioned.
 pub(super) fn has_partitions(client: &Connection) -> Result<bool, Failure> {
     Ok(client.info()?.features.iter().any(|feature| feature == "partitions"))
 }

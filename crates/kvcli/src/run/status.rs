@@ -27,9 +27,8 @@ struct Status {
     cluster: ClusterAnswer,
     #[serde(flatten)]
     partitions: Option<PartitionsAnswer>,
-    /// The cluster's health, or `None` if the server's version is too old to report it.
     #[serde(flatten)]
-    health: Option<HealthAnswer>,
+    health: HealthAnswer,
 }
 
 pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Result<Exit, Failure> {
@@ -39,10 +38,7 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
     let status = loop {
         // Request the health first. If the client has several addresses, that request makes it fail over to a member
         // that is not isolated from the cluster.
-        let health = match polls.next().transpose() {
-            Err(error) if error.code() == Some("no-such-route") => None,
-            health => health?,
-        };
+        let health = polls.next().expect("the polls never end")?;
         let cluster = client.cluster()?;
         let partitions = has_partitions.then(|| client.partitions()).transpose()?;
         let status = Status { cluster, partitions, health };
@@ -59,22 +55,12 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
         return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
     }
     status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
-
-    // An older server does not report the access mode with its health. The request needs every leader, so it would delay the
-    // report of an outage.
-    if status.pending().is_none() && health::refusal_lines(status.health.as_ref()).is_empty() {
-        match client.access() {
-            Ok(mode) if mode.is_read_only => writeln!(output.out, "the store is {}", super::access::describe(&mode))?,
-            Err(error) if error.code() != Some("no-such-route") => output.warn(error)?,
-            _ => {}
-        }
-    }
     Ok(Exit::Ok)
 }
 
 impl Status {
     fn alarms(&self) -> &[HealthAlarm] {
-        self.health.as_ref().map_or(&[], |health| &health.alarms)
+        &self.health.alarms
     }
 
     fn has_leader(&self) -> bool {
@@ -83,14 +69,14 @@ impl Status {
 
     fn lines(&self) -> Vec<String> {
         let ClusterAnswer { member: serving_member, members, .. } = &self.cluster;
-        let refusals = health::refusal_lines(self.health.as_ref());
+        let refusals = health::refusal_lines(&self.health);
         if members.is_empty() {
             let summary = if refusals.is_empty() {
                 "the server is ready and runs standalone"
             } else {
                 "WRITES ARE REFUSED by this standalone server"
             };
-            return [vec![summary.to_owned()], refusals, health::other_lines(self.health.as_ref())].concat();
+            return [vec![summary.to_owned()], refusals, health::other_lines(&self.health)].concat();
         }
 
         let mut lines = Vec::new();
@@ -104,49 +90,23 @@ impl Status {
             lines.extend(members.iter().map(|member| member_line(member, *serving_member, self.alarms())));
         }
 
-        lines.push(health::summary(self.health.as_ref()));
+        lines.push(health::summary(&self.health));
         lines.extend(refusals);
         lines.extend(health::alarm_lines(self.alarms()));
-        lines.extend(health::other_lines(self.health.as_ref()));
+        lines.extend(health::other_lines(&self.health));
         lines
     }
 
     /// Describes the conditions that `--wait` is still waiting for. Returns `None` if there are none.
     fn pending(&self) -> Option<String> {
         let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
-        // Skip missing-replica alarms if the rebalancing progress is already shown. Also skip the old-version alarm, so
-        // that a leader that is not upgraded yet does not block `--wait` during a rolling upgrade. Waiting does not change
-        // the zones either.
-        let is_covered = |code: &str| {
-            [HealthAlarm::OLD_VERSION, HealthAlarm::ZONE_QUORUM].contains(&code)
-                || code == "replica-missing" && !reasons.is_empty()
-        };
+        // Skip missing-replica alarms if the rebalancing progress is already shown. Waiting does not change the zones.
+        let is_covered =
+            |code: &str| code == HealthAlarm::ZONE_QUORUM || code == "replica-missing" && !reasons.is_empty();
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
         reasons.extend(health::alarm_lines(&alarms));
 
-        if reasons.is_empty() && self.health.as_ref().is_none_or(|health| !health.healthy) {
-            reasons.extend(self.pending_members());
-        }
         (!reasons.is_empty()).then(|| reasons.join("\n"))
-    }
-
-    /// Determines from the member list alone what `--wait` is waiting for. This is the fallback for a leader that does
-    /// not report its health.
-    fn pending_members(&self) -> Option<String> {
-        /// The maximum lag, in log entries, of a follower that counts as caught up. Followers always lag slightly
-        /// during writes.
-        const BEHIND_MAX: u64 = 100;
-        let members = &self.cluster.members;
-        if !members.is_empty() && !self.has_leader() {
-            return Some("waiting for a leader".to_owned());
-        }
-
-        let is_current = |member: &ClusterMember| {
-            let is_heard = member.heard_ms.is_some_and(|heard_ms| heard_ms < SILENCE_MS);
-            member.role == "follower" && is_heard && member.behind.is_some_and(|behind| behind <= BEHIND_MAX)
-        };
-        let late = members.iter().find(|member| member.role != "leader" && !is_current(member))?;
-        Some(format!("waiting for member {} at {} to catch up", late.id, late.address))
     }
 }
 
@@ -183,7 +143,7 @@ mod tests {
     use super::*;
 
     /// Builds the status of a leader and one follower that lags by `behind` entries.
-    fn two_members(behind: u64, alarms: Option<Vec<HealthAlarm>>) -> Status {
+    fn two_members(behind: u64, alarms: Vec<HealthAlarm>) -> Status {
         let member = |id, role: &'static str, behind| ClusterMember {
             id,
             address: format!("10.0.0.{id}:7490"),
@@ -194,27 +154,16 @@ mod tests {
         };
         let members = vec![member(1, "leader", 0), member(2, "follower", behind)];
         let cluster = ClusterAnswer { member: Some(1), members, term: 1 };
-        Status { cluster, partitions: None, health: alarms.map(|alarms| HealthAnswer::new(2, 0, alarms)) }
+        Status { cluster, partitions: None, health: HealthAnswer::new(2, 0, alarms) }
     }
 
     #[test]
     fn a_member_with_an_alarm_is_not_shown_as_complete() {
         let mut alarm = HealthAlarm::new("lost-log", "Replace it.");
         alarm.member = Some(2);
-        let status = two_members(0, Some(vec![alarm]));
+        let status = two_members(0, vec![alarm]);
         assert!(status.lines()[1].ends_with("has the alarm lost-log"), "{:?}", status.lines());
         assert_eq!(status.pending().unwrap(), "alarm lost-log, member 2: Replace it.");
-        assert_eq!(two_members(0, Some(Vec::new())).pending(), None);
-    }
-
-    #[test]
-    fn waiting_uses_the_member_list_when_the_server_or_its_leader_is_old() {
-        for alarms in [None, Some(vec![HealthAlarm::new(HealthAlarm::OLD_VERSION, "Upgrade.")])] {
-            assert_eq!(two_members(3, alarms.clone()).pending(), None);
-            assert_eq!(
-                two_members(5_000, alarms).pending().unwrap(),
-                "waiting for member 2 at 10.0.0.2:7490 to catch up"
-            );
-        }
+        assert_eq!(two_members(0, Vec::new()).pending(), None);
     }
 }

@@ -8,8 +8,7 @@ use kvd_testkit::{Nodes, Server};
 
 use super::schedule::{ids, location, wait_for_new_backup, wait_until};
 use super::{Operator, run_all};
-use crate::foreign::sample;
-use crate::switching::mirror::relay::{replace, start_relay};
+use crate::switching::mirror::relay::start_relay;
 use crate::user::User;
 
 /// Returns a library for each word. A word is a one-letter name and a version, such as `a1`.
@@ -30,7 +29,7 @@ pub(crate) fn set(server: &Server, words: &str) {
 }
 
 pub(crate) fn has(server: &Server, words: &str) -> bool {
-    client(server).libraries().unwrap() == Some(libraries(words))
+    client(server).libraries().unwrap() == libraries(words)
 }
 
 #[test]
@@ -76,7 +75,7 @@ fn restore_changes_nothing_if_the_libraries_are_refused() {
     client(&target).set_libraries(&clashing).unwrap();
     operator.fails(&target.url(), "backup restore saved", 8, "the store was not changed");
 
-    assert_eq!(client(&target).libraries().unwrap(), Some(clashing));
+    assert_eq!(client(&target).libraries().unwrap(), clashing);
     run_all(&target, &["FUNCTION DELETE other"]);
     operator.ok(&target.url(), "backup restore saved");
     assert!(has(&target, "a1"));
@@ -102,7 +101,7 @@ fn local_read_lists_the_libraries_without_a_quorum() {
     nodes[1].kill();
 
     let local_client = client(&nodes[0]).reading("local".parse().unwrap());
-    assert_eq!(local_client.libraries().unwrap(), Some(libraries("a1")));
+    assert_eq!(local_client.libraries().unwrap(), libraries("a1"));
 }
 
 #[test]
@@ -210,27 +209,4 @@ fn verify_reports_and_repairs_libraries() {
     assert!(has(&target, "a2 b1"));
     operator.mirror(&format!("{verify} --repair --accept-loss"), 0, "");
     assert!(has(&target, "a1 b1"));
-}
-
-#[test]
-fn older_server_fails_only_if_it_must_receive_libraries() {
-    let operator = Operator::new();
-    let server = Server::start();
-    let older = Server::start();
-    let url = start_relay(older.address(), |packet| replace(packet, "/v1/functions", "/v1/unknown00"));
-    let url = url.replace("redis", "http");
-    run_all(&older, &["SET key 1"]);
-
-    operator.ok(&url, "backup create plain");
-    operator.ok(&url, "backup restore plain --replace --yes");
-    assert_eq!(operator.run(&url, "export --db all").2, "");
-    operator.mirror(&format!("cutover --from {url} --to {}", server.url()), 0, "the target accepts writes");
-    operator.ok(&url, "access read-write");
-
-    set(&server, "a1");
-    operator.ok(&server.url(), "backup create saved");
-    operator.fails(&url, "backup restore saved --replace --yes", 4, "the store was not changed");
-    operator.fails(&url, &format!("import {}", sample("redis-7.0.rdb")), 4, "the keys were imported, but not");
-    run_all(&older, &["FLUSHALL"]);
-    operator.mirror(&format!("run --from {} --to {url}", server.url()), 4, "too old");
 }

@@ -5,7 +5,7 @@ use crate::{Error, Libraries};
 
 impl Client {
     /// See [`crate::Client::libraries`].
-    pub fn libraries(&self) -> Result<Option<Libraries>, Error> {
+    pub fn libraries(&self) -> Result<Libraries, Error> {
         self.read(self.client.libraries())
     }
 

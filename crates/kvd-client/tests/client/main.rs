@@ -5,6 +5,7 @@ mod failures;
 mod members;
 mod nested;
 mod requests;
+mod server_version;
 mod streams;
 mod support;
 mod transactions;

@@ -158,7 +158,6 @@ async fn ttl_is_sent_and_received_in_a_header() {
     assert_eq!(value.meta.ttl_ms, Some(29_000));
 }
 
-/// A server rejects parameters that it does not know, so an older server cannot return the wrong page.
 #[tokio::test]
 async fn key_to_start_after_is_sent_as_a_parameter() {
     let server = MockServer::start(vec![vec![Reaction::Close]]);

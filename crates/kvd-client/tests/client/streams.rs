@@ -1,4 +1,4 @@
-//! Tests how streams reconnect through proxies, to older servers and to partitioned stores.
+//! Tests how streams reconnect through proxies and to partitioned stores.
 
 use kvd_client::{Client, Delivery, Error, Position, WatchOptions, Watched};
 
@@ -57,13 +57,6 @@ async fn a_partitioned_watch_resumes_before_its_first_event() {
 
     let resumed = server.seen.iter().nth(1).unwrap();
     assert!(resumed.headers.contains(&"last-event-id: 7-40".to_owned()), "{resumed:?}");
-}
-
-#[tokio::test]
-async fn a_gap_is_an_error_if_the_server_cannot_report_it() {
-    let client = client_of(vec![stream(STORE, ""), gone(), refusal(400, "bad-query"), stream(STORE, COMMIT)]);
-    let error = client.watch(WatchOptions::default()).next().await.unwrap_err();
-    assert_eq!(error.code(), Some("snapshot-too-old"));
 }
 
 #[tokio::test]

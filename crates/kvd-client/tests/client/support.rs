@@ -5,6 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
+use kvd_client::InfoAnswer;
+
 /// Returns a new URL that refuses connections. Its port stays bound, so that no other server can take it.
 pub(crate) fn unreachable_url() -> String {
     let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
@@ -48,17 +50,21 @@ pub(crate) struct MockServer {
 
 impl MockServer {
     /// Starts a server that accepts one connection at a time, runs that connection's script and closes it. It stops
-    /// listening after the last script.
+    /// listening after the last script. It responds to `GET /v1/info` outside of the script and without recording it.
     pub(crate) fn start(connections: Vec<Vec<Reaction>>) -> MockServer {
-        MockServer::launch(connections, None)
+        MockServer::launch(connections, vec![("GET /v1/info ", info("0.6.0", ""))])
     }
 
-    /// Like `start`, but responds to `GET /readyz` with 200, outside of the script and without recording it.
+    /// Like `start`, but also responds to `GET /readyz` with 200.
     pub(crate) fn ready(connections: Vec<Vec<Reaction>>) -> MockServer {
-        MockServer::launch(connections, Some(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))
+        MockServer::launch(
+            connections,
+            vec![("GET /v1/info ", info("0.6.0", "")), ("GET /readyz ", answer("200 OK", "", ""))],
+        )
     }
 
-    fn launch(connections: Vec<Vec<Reaction>>, readyz: Option<&'static [u8]>) -> MockServer {
+    /// Starts a server that sends the `unscripted` responses to the requests whose lines start with their texts.
+    pub(crate) fn launch(connections: Vec<Vec<Reaction>>, unscripted: Vec<(&'static str, Reaction)>) -> MockServer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (sender, seen) = channel();
@@ -66,7 +72,7 @@ impl MockServer {
 
         thread::spawn(move || {
             for (connection, script) in connections.into_iter().enumerate() {
-                serve(&listener.accept().unwrap().0, connection, script, readyz, &sender);
+                serve(&listener.accept().unwrap().0, connection, script, &unscripted, &sender);
                 let _ = closes.send(());
             }
         });
@@ -78,7 +84,7 @@ fn serve(
     stream: &TcpStream,
     connection: usize,
     script: Vec<Reaction>,
-    readyz: Option<&[u8]>,
+    unscripted: &[(&str, Reaction)],
     sender: &Sender<RecordedRequest>,
 ) {
     let mut reader = BufReader::new(stream);
@@ -86,8 +92,8 @@ fn serve(
     for reaction in script {
         let seen = loop {
             let Some(seen) = read(&mut reader, connection) else { return };
-            match readyz {
-                Some(response) if seen.line.starts_with("GET /readyz ") => writer.write_all(response).unwrap(),
+            match unscripted.iter().find(|(start, _)| seen.line.starts_with(start)) {
+                Some((_, Reaction::Answer(response))) => writer.write_all(response).unwrap(),
                 _ => break seen,
             }
         };
@@ -126,6 +132,13 @@ fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<Recorde
 pub(crate) fn answer(status: &str, headers: &str, body: &str) -> Reaction {
     let head = format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n", body.len());
     Reaction::Answer([head.as_bytes(), body.as_bytes()].concat())
+}
+
+/// Builds the response to `GET /v1/info`.
+pub(crate) fn info(version: &'static str, headers: &str) -> Reaction {
+    let mut info = InfoAnswer::default();
+    info.version = version.into();
+    answer("200 OK", &format!("content-type: application/json\r\n{headers}"), &serde_json::to_string(&info).unwrap())
 }
 
 /// Builds the response to a GET of a value at revision 42.

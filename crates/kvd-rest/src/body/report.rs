@@ -336,7 +336,7 @@ pub struct ReloadAnswer {
 }
 
 /// The response to `GET /v1/info`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InfoAnswer {
     /// The server's version.
     pub version: Cow<'static, str>,
@@ -357,7 +357,7 @@ pub struct InfoAnswer {
 }
 
 /// The server's current limits, under the names used in errors and in the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field mirrors the field of the same name in kvd_types")]
 pub struct InfoLimits {
     pub key_bytes_max: u64,

@@ -22,18 +22,15 @@ fn post_adds_libraries_and_put_replaces_all() {
     let nodes = Nodes::start_with(2, 1, &[]);
 
     for client in [client(&server), client(&nodes[0])] {
-        assert_eq!(client.libraries().unwrap(), Some(Libraries::default()));
+        assert_eq!(client.libraries().unwrap(), Libraries::default());
 
         client.add_libraries(&Libraries::from_iter([library("a", "old"), library("b", "kept")])).unwrap();
         client.add_libraries(&Libraries::from_iter([library("a", "new")])).unwrap();
-        assert_eq!(
-            client.libraries().unwrap(),
-            Some(Libraries::from_iter([library("a", "new"), library("b", "kept")]))
-        );
+        assert_eq!(client.libraries().unwrap(), Libraries::from_iter([library("a", "new"), library("b", "kept")]));
 
         for wanted in [Libraries::from_iter([library("c", "kept")]), Libraries::default()] {
             client.set_libraries(&wanted).unwrap();
-            assert_eq!(client.libraries().unwrap(), Some(wanted));
+            assert_eq!(client.libraries().unwrap(), wanted);
         }
     }
 }
@@ -53,7 +50,7 @@ fn invalid_libraries_change_nothing() {
     for body in ["", "{}", r#"{"sources_b64":["?"]}"#, r#"{"sources_b64":[],"other":1}"#] {
         assert_eq!(code(&ask(server.address(), "PUT /v1/functions", body.as_bytes())), "invalid-item", "{body}");
     }
-    assert_eq!(client.libraries().unwrap(), Some(loaded));
+    assert_eq!(client.libraries().unwrap(), loaded);
 }
 
 #[test]
@@ -69,5 +66,5 @@ fn only_its_writer_changes_the_libraries_of_a_read_only_store() {
     assert!(is_refused(&client) && is_refused(&client.as_writer("other")));
 
     client.as_writer("mirror").set_libraries(&wanted).unwrap();
-    assert_eq!(client.libraries().unwrap(), Some(wanted));
+    assert_eq!(client.libraries().unwrap(), wanted);
 }

@@ -110,7 +110,7 @@ impl Backup<'_> {
     fn attempt(&self, output: &mut Output) -> Result<Manifest, Stopped> {
         let tokens = if self.with_tokens { self.tokens()? } else { None };
         let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
-        let libraries = client.libraries()?.unwrap_or_default();
+        let libraries = client.libraries()?;
 
         // The export's revision lies between the two checks. Without a quorum, asking for the mode again would only wait.
         let lacks_quorum = require_whole(&client)? == Mode::Unknown && self.is_local();
@@ -170,8 +170,6 @@ impl Backup<'_> {
 fn require_whole(client: &Client) -> Result<Mode, Stopped> {
     let (mode, writer) = match client.access() {
         Ok(access) => (Mode::Known, access.writer),
-        // An older server has no access mode.
-        Err(error) if error.code() == Some("no-such-route") => (Mode::Known, None),
         // A member without a quorum can still be backed up with local reads.
         Err(error) if error.code() == Some("no-leader") => (Mode::Unknown, None),
         Err(error) => return Err(error.into()),

@@ -196,9 +196,8 @@ fn require_permission(client: &Client, scope: &Scope) -> Result<(), Failure> {
 
 /// Fails if the store is read-only, or if another restore is incomplete.
 fn require_writable(client: &Client, scope: &Scope) -> Result<(), Failure> {
-    if let Some(mode) = access_mode(client)?
-        && mode.is_read_only
-    {
+    let mode = access_mode(client)?;
+    if mode.is_read_only {
         let error = anyhow!("the store is {}", describe(&mode));
         return Err(Failure::new(Exit::Conflict, error).hint("finish the restore of the whole store first"));
     }

@@ -20,7 +20,7 @@ use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
 use crate::render::Output;
 use crate::run::access::describe;
-use crate::run::libraries::{count_of_libraries, unsupported};
+use crate::run::libraries::count_of_libraries;
 use crate::run::write::confirmed;
 use crate::run::{count_of_keys, upload};
 
@@ -38,7 +38,7 @@ pub(super) fn restore(
         return Ok(output.note("nothing was restored")?);
     };
 
-    let was_open = access_mode(client)?.is_some_and(|mode| !mode.is_read_only);
+    let was_open = !access_mode(client)?.is_read_only;
     let writer = close(repository, client, output, &manifest, arguments.replace)?;
     let mut advice = format!(
         "the store is only partly restored: fix the cause, and repeat the command with --replace --id {}",
@@ -78,20 +78,15 @@ pub(super) fn restore(
     report(output, "restored", &manifest)
 }
 
-/// Returns the store's access mode, or `None` if the server is too old to have one. Fails if the store is read-only for another
-/// reason than a restore.
-pub(super) fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
-    match client.access() {
-        Err(error) if error.code() == Some("no-such-route") => Ok(None),
-        Ok(mode)
-            if mode.is_read_only
-                && !mode.writer.as_ref().is_some_and(|name| name.starts_with(RESTORE_WRITER_PREFIX)) =>
-        {
-            Err(Failure::new(Exit::Conflict, anyhow!("the store is {}", describe(&mode)))
-                .hint("if that no longer applies, run `kvcli access read-write`, and repeat the command"))
-        }
-        mode => Ok(Some(mode?)),
+/// Returns the store's access mode. Fails if the store is read-only for another reason than a restore.
+pub(super) fn access_mode(client: &Client) -> Result<AccessMode, Failure> {
+    let mode = client.access()?;
+    let is_restoring = mode.writer.as_ref().is_some_and(|name| name.starts_with(RESTORE_WRITER_PREFIX));
+    if mode.is_read_only && !is_restoring {
+        return Err(Failure::new(Exit::Conflict, anyhow!("the store is {}", describe(&mode)))
+            .hint("if that no longer applies, run `kvcli access read-write`, and repeat the command"));
     }
+    Ok(mode)
 }
 
 /// Makes the store read-only, which also stops its schedule from pruning. Then checks once more that the backup exists, and
@@ -110,15 +105,14 @@ fn close(
         if replace { Ok(()) } else { require_empty(client) }
     };
 
-    let current_mode = access_mode(client).map_err(unchanged)?;
-    let is_admin = client.whoami()?.admin;
-    let replaceable_mode = if is_admin { current_mode } else { None };
-    let Some(previous_mode) = replaceable_mode else {
-        let cause =
-            if is_admin { "the server has no access modes" } else { "only an admin token can make it read-only" };
-        output.warn(format_args!("other clients can write to the store during the restore, because {cause}"))?;
+    let previous_mode = access_mode(client).map_err(unchanged)?;
+    if !client.whoami()?.admin {
+        output.warn(
+            "other clients can write to the store during the restore, \
+             because only an admin token can make it read-only",
+        )?;
         return check_again().map(|()| None).map_err(unchanged);
-    };
+    }
 
     // The name is unique, so that a delayed request of an earlier restore is refused.
     let name = format!("{RESTORE_WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
@@ -177,9 +171,6 @@ fn prepare(
 
     let libraries = &manifest.origin.libraries;
     let current_libraries = client.libraries()?;
-    if current_libraries.is_none() && !libraries.is_empty() {
-        return Err(unsupported());
-    }
 
     let limits = client.info()?.limits;
     if let Some(policy @ ("evict" | "volatile")) = limits.memory_policy.as_deref() {
@@ -206,7 +197,7 @@ fn prepare(
     if arguments.replace {
         output.note(compare(manifest, client.stats()?.keys))?;
         losses.push("every key in all databases".to_owned());
-        let lost = current_libraries.unwrap_or_default().sources.difference(&libraries.sources).count();
+        let lost = current_libraries.sources.difference(&libraries.sources).count();
         losses.extend((lost > 0).then(|| count_of_libraries(lost)));
     }
     losses.extend((!changes.revoke.is_empty()).then(|| format!("the current tokens {}", changes.revoke.join(", "))));
@@ -323,7 +314,7 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
 /// Loads the backup's function libraries. The store keeps those with other names, unless `replace` is set.
 fn load_libraries(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), kvd_client::Error> {
     let libraries = &manifest.origin.libraries;
-    if replace && client.libraries()?.unwrap_or_default() != *libraries {
+    if replace && client.libraries()? != *libraries {
         client.set_libraries(libraries)?;
     } else if !replace && !libraries.is_empty() {
         client.add_libraries(libraries)?;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_client::Format;
@@ -19,7 +18,6 @@ use tokio::sync::Mutex;
 use super::Stopped;
 use super::records::{Head, Lines, Name, RecordReader};
 use super::target::Claim;
-use crate::exit::{Exit, Failure};
 
 /// The size of a piece of an import's body.
 const PIECE_BYTES: usize = 64 << 10;
@@ -130,15 +128,6 @@ pub(super) async fn replace_with_staged(target: &Claim, name: &Name) -> Result<(
         Ok(Some(_)) => Ok(()),
         // The collection has expired.
         Ok(None) => Ok(database.delete(&name.key).await.map(drop)?),
-        Err(error) if error.code() == Some("read-only") => {
-            // This fails too if another writer has taken over.
-            database.delete(&staging.key).await?;
-            target.uses_staging.set(false);
-
-            let error =
-                anyhow!("the target is too old to replace a large collection at once, so its readers can see a part");
-            Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)))
-        }
         Err(error) => Err(error.into()),
     }
 }

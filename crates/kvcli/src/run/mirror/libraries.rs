@@ -7,7 +7,6 @@ use kvd_client::{Client, Libraries, StatusCode};
 
 use super::Stopped;
 use crate::exit::{Exit, Failure};
-use crate::run::libraries::unsupported;
 
 pub(super) const POLL_PERIOD: Duration = Duration::from_secs(1);
 
@@ -26,11 +25,11 @@ impl Poll {
     }
 }
 
-/// Returns the libraries of a kvd store, or `None` if the token may not list them. An older server has no libraries.
+/// Returns the libraries of a kvd store, or `None` if the token may not list them.
 pub(super) async fn read(store: &Client) -> Result<Option<Libraries>, Stopped> {
     match store.libraries().await {
         Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => Ok(None),
-        libraries => Ok(Some(libraries?.unwrap_or_default())),
+        libraries => Ok(Some(libraries?)),
     }
 }
 
@@ -50,11 +49,8 @@ pub(super) enum Outcome {
 
 /// Works like [`copy`], but lets the caller continue if the target rejects the libraries.
 pub(super) async fn try_copy(wanted: &Libraries, target: &Client) -> Result<Outcome, Stopped> {
-    match target.libraries().await? {
-        Some(found) if found == *wanted => return Ok(Outcome::Copied),
-        None if wanted.is_empty() => return Ok(Outcome::Copied),
-        None => return Ok(Outcome::Rejected(unsupported().at("the target"))),
-        Some(_) => {}
+    if target.libraries().await? == *wanted {
+        return Ok(Outcome::Copied);
     }
 
     if let Err(error) = target.set_libraries(wanted).await {
@@ -65,7 +61,7 @@ pub(super) async fn try_copy(wanted: &Libraries, target: &Client) -> Result<Outc
         return Ok(Outcome::Rejected(failure.hint("change or delete the library on the source")));
     }
 
-    if target.libraries().await?.as_ref() != Some(wanted) {
+    if target.libraries().await? != *wanted {
         let error = anyhow!("the target's function libraries differ after they were copied");
         return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
     }

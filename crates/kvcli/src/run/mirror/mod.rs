@@ -259,12 +259,8 @@ async fn check_pair(source: &Client, target: &Client) -> Result<(), Failure> {
     }
     target::require_no_eviction(target).await?;
 
-    match source.recent_position().await {
-        Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) => {
-            Err(Failure::usage("the source is too old for a mirror").hint("upgrade the source first"))
-        }
-        position => Ok(position.map(drop)?),
-    }
+    source.recent_position().await?;
+    Ok(())
 }
 
 /// Starts one session after another, until a cut-over or a permanent failure. `accepts_loss` applies only to the first session.

@@ -12,8 +12,8 @@ use super::{COPIES_MAX, Stopped, exports, stays_different};
 
 pub(super) struct Proof<'a> {
     source: &'a Client,
-    /// `None` if a store is too old to run Redis commands over HTTP.
-    readers: Option<(Kvd, Kvd)>,
+    source_reader: Kvd,
+    target_reader: Kvd,
 }
 
 impl<'a> Proof<'a> {
@@ -34,20 +34,15 @@ impl<'a> Proof<'a> {
         let damaged: Vec<Name> = comparison.listed.into_keys().filter(|name| !session.changed.may_have(name)).collect();
         session.copy_again(damaged);
 
-        let target = &session.target.reader;
-        let mut readers = None;
-        if runs_redis_commands(source).await? && runs_redis_commands(target).await? {
-            readers = Some((Kvd::open(source, Role::Source).await?, Kvd::open(target, Role::Target).await?));
-        }
-        Ok(Proof { source, readers })
+        let source_reader = Kvd::open(source, Role::Source).await?;
+        let target_reader = Kvd::open(&session.target.reader, Role::Target).await?;
+        Ok(Proof { source, source_reader, target_reader })
     }
 
     /// Compares the changed keys, so that fewer remain for the pause. Those that differ stay marked as changed.
     pub(super) async fn advance(&self, session: &mut Session<'_>) -> Result<(), Stopped> {
-        if self.readers.is_some() {
-            let differing = self.differing(session).await?;
-            session.changed.extend(&differing);
-        }
+        let differing = self.differing(session).await?;
+        session.changed.extend(&differing);
         Ok(())
     }
 
@@ -68,8 +63,8 @@ impl<'a> Proof<'a> {
     /// Returns the changed keys that differ, and marks the others as unchanged.
     async fn differing(&self, session: &mut Session<'_>) -> Result<Vec<Name>, Stopped> {
         let changed = std::mem::replace(&mut session.changed, Changed::Keys { names: BTreeSet::new(), bytes: 0 });
-        if let (Changed::Keys { names, .. }, Some((source, target))) = (changed, &self.readers) {
-            let stores = Pair { source: Store::Kvd(source), target: Store::Kvd(target) };
+        if let Changed::Keys { names, .. } = changed {
+            let stores = Pair { source: Store::Kvd(&self.source_reader), target: Store::Kvd(&self.target_reader) };
             let differences = Box::pin(stores.differences(&Vec::from_iter(names))).await?;
             return Ok(differences.into_iter().map(|difference| difference.name).collect());
         }
@@ -79,12 +74,5 @@ impl<'a> Proof<'a> {
             session.changed = Changed::Unknown;
         }
         Ok(comparison.listed.into_keys().collect())
-    }
-}
-
-async fn runs_redis_commands(store: &Client) -> Result<bool, Stopped> {
-    match store.redis(&["PING"]).await {
-        Err(error) if error.code() == Some("no-such-route") => Ok(false),
-        answered => Ok(answered.map(|_| true)?),
     }
 }

@@ -386,7 +386,7 @@ async fn require_same_history(source: &Client, target: &Claim) -> Result<(), Sto
 /// Gives the target the source's function libraries. Returns `false` if the source refuses to list them.
 pub(super) async fn copy_libraries(source: &Client, target: &Claim) -> Result<bool, Stopped> {
     let Some(wanted) = libraries::read(source).await? else { return Ok(false) };
-    if target.client.libraries().await?.unwrap_or_default() != wanted {
+    if target.client.libraries().await? != wanted {
         require_same_history(source, target).await?;
         libraries::copy(&wanted, &target.client).await?;
     }

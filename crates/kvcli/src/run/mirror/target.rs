@@ -168,12 +168,10 @@ pub(super) fn mirrors_another_store(state: &State) -> Stopped {
     Stopped::conflict(&format!("the target mirrors another store, {}", state.source), advice)
 }
 
-/// Returns the access mode, or `None` if an interrupted change has left the partitions with different modes. A server that
-/// is too old to have access modes is read-write.
+/// Returns the access mode, or `None` if an interrupted change has left the partitions with different modes.
 pub(super) async fn access_mode(client: &Client) -> Result<Option<AccessMode>, Error> {
     match client.access().await {
         Err(error) if error.code() == Some("mixed-access") => Ok(None),
-        Err(error) if error.code() == Some("no-such-route") => Ok(Some(AccessMode::read_write())),
         mode => mode.map(Some),
     }
 }
@@ -326,7 +324,7 @@ impl Target {
             }
         }
 
-        if self.client.libraries().await?.is_some_and(|libraries| !libraries.is_empty()) {
+        if !self.client.libraries().await?.is_empty() {
             return Err(Stopped::conflict(
                 "the target is not empty: it has function libraries",
                 "check --to, or delete the libraries with `kvcli --url TARGET redis FUNCTION FLUSH`",

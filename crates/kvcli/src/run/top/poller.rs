@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use kvd_client::Error;
 use kvd_client::blocking::Client;
 
+use crate::exit::Failure;
 use crate::render::Activity;
 use crate::run::activity::Server;
 
@@ -57,7 +58,8 @@ impl Poller {
                 let began = Instant::now();
                 let result = fetch(&server.client, limit, previous.take());
                 previous = result.as_ref().ok().cloned();
-                let message = |error| server.failure(error).error.map(|error| format!("{error:#}")).unwrap_or_default();
+                let message =
+                    |error: Error| Failure::from(error).error.map(|error| format!("{error:#}")).unwrap_or_default();
                 if sender.send(result.map_err(message)).is_err() {
                     return;
                 }

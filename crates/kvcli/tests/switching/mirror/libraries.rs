@@ -6,7 +6,7 @@ use kvd_rest::functions::LIBRARIES_BYTES_MAX;
 use kvd_testkit::{Flavor, Server};
 
 use super::cluster::Cluster;
-use super::relay::{find, replace, start_relay};
+use super::relay::{find, start_relay};
 use super::{Running, ask, cut_over, mirror, run_all, start_source, stores, wait_until};
 use crate::backups::libraries::{has, libraries, set};
 
@@ -96,21 +96,6 @@ fn keys_are_mirrored_although_the_target_rejects_a_library() {
     wait_until("the remaining library is copied", || has(&target, "a1"));
 
     run_all(source.address(), &load_large);
-    assert!(cut_over(&stores).contains("warning: no function library is copied"));
-    assert_eq!(ask(target.resp_address(), "EXISTS key"), "(integer) 1");
-}
-
-#[test]
-#[ignore = "needs Redis and Valkey: make test-switching"]
-fn keys_are_mirrored_to_a_target_that_is_too_old_for_libraries() {
-    let source = start_source(Flavor::Valkey, "");
-    let target = Server::start();
-    let older = start_relay(target.address(), |packet| replace(packet, "/v1/functions", "/v1/unknown00"));
-    let stores = stores(&source.url(), &older.replace("redis", "http"));
-    load(source.address(), "a1");
-    run_all(source.address(), "SET key 1");
-
-    mirror(&format!("check {stores}"), 5, "too old");
     assert!(cut_over(&stores).contains("warning: no function library is copied"));
     assert_eq!(ask(target.resp_address(), "EXISTS key"), "(integer) 1");
 }

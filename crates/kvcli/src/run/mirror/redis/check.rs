@@ -22,7 +22,6 @@ use super::store::{Group, Kvd, Scan, Store, strings};
 use super::{databases, fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
-use crate::run::libraries::unsupported;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
 use crate::run::mirror::target::{Target, read_state, require_no_eviction};
@@ -189,7 +188,7 @@ impl Report {
         }
 
         report.check_commands(&commands, &infos, source.is_cluster(), target.client()).await?;
-        report.check_libraries(Store::Redis(&source), &infos[0], target.client()).await?;
+        report.check_libraries(Store::Redis(&source), &infos[0]).await?;
         report.check_modules(&infos[0]);
         report.check_memory(target.client(), &target_info).await?;
         report.check_limits(&infos, &target_info);
@@ -348,13 +347,11 @@ impl Report {
     }
 
     /// Reports the function libraries that the mirror cannot copy.
-    async fn check_libraries(&mut self, source: Store<'_>, info: &Info, target: &Client) -> Result<(), Stopped> {
+    async fn check_libraries(&mut self, source: Store<'_>, info: &Info) -> Result<(), Stopped> {
         let has_libraries = info.number("number_of_libraries").is_some_and(|count| count > 0);
         if let Some(warning) = source.unlisted_libraries_warning().await? {
             let findings = if has_libraries { &mut self.problems } else { &mut self.notes };
             findings.push(format!("{warning}; grant +function|list, or load them into the target after the cut-over"));
-        } else if has_libraries && target.libraries().await?.is_none() {
-            self.problems.push(describe(&unsupported().at("the target")));
         } else if has_libraries {
             let bytes: usize = source.libraries().await?.unwrap_or_default().sources.iter().map(Vec::len).sum();
             if bytes > LIBRARIES_BYTES_MAX {
