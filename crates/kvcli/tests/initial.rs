@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use kvd_client::{
-    Client, Delivery, InitialValue, Member, MemberEdit, Reason, TypedWatched, WatchEvent, WatchOptions, Watched,
-    blocking,
+    Client, Delivery, InitialValue, Member, MemberEdit, Reason, WatchEvent, WatchOptions, Watched, blocking,
 };
 use kvd_testkit::{Nodes, Server};
 use serde_json::{Value, json};
@@ -30,9 +29,9 @@ struct Replica {
 }
 
 impl Replica {
-    fn apply(&mut self, event: TypedWatched) {
+    fn apply(&mut self, event: Watched) {
         match event {
-            TypedWatched::Initial(initial) => match initial.value {
+            Watched::Initial(initial) => match initial.value {
                 InitialValue::String { value, .. } => {
                     assert_eq!(self.counters.insert(initial.key.as_bytes().to_vec(), number(&value)), None);
                 }
@@ -43,14 +42,24 @@ impl Replica {
                     }
                 }
             },
-            TypedWatched::InitialEnd(_) => assert_eq!(self.counters.len(), COUNT),
-            TypedWatched::Commit(typed) => {
-                for event in typed.commit.events {
-                    let WatchEvent::Set { key, value, .. } = event else { panic!("{event:?}") };
-                    let previous = self.counters.insert(key.as_bytes().to_vec(), number(&value));
-                    assert_eq!(previous.map(|previous| previous + 1), Some(number(&value)));
+            Watched::InitialEnd(_) => assert_eq!(self.counters.len(), COUNT),
+            Watched::Commit(commit) => {
+                for event in commit.events {
+                    self.apply_change(event);
                 }
-                for edit in typed.patches.into_iter().flat_map(|patch| patch.edits) {
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn apply_change(&mut self, event: WatchEvent<'_>) {
+        match event {
+            WatchEvent::Set { key, value, .. } => {
+                let previous = self.counters.insert(key.as_bytes().to_vec(), number(&value));
+                assert_eq!(previous.map(|previous| previous + 1), Some(number(&value)));
+            }
+            WatchEvent::Patched(patch) => {
+                for edit in patch.edits {
                     if let MemberEdit::Insert { value, .. } = edit {
                         self.push(&value);
                     }
@@ -216,13 +225,11 @@ fn blocking_streams_miss_nothing_after_they_are_returned() {
     writer.set("a", "1").unwrap();
 
     let mut watch = client.watch(WatchOptions::default());
-    let mut typed = client.watch_all_types(WatchOptions::default());
     let mut subscriber = client.subscribe(&["news"]);
     writer.delete("a").unwrap();
     writer.redis(&["PUBLISH", "news", "hello"]).unwrap();
 
     assert_deletion(watch.next().unwrap().unwrap());
-    assert!(matches!(typed.next(), Some(Ok(TypedWatched::Commit(_)))));
     assert!(matches!(subscriber.nth(1), Some(Ok(Delivery::Message { .. }))));
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvd_client::{Client, Condition, Delete, Error, Key, ListOptions, Set, Txn, TypedWatched};
+use kvd_client::{Client, Condition, Delete, Error, Key, ListOptions, Set, Txn, Watched};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
@@ -61,7 +61,7 @@ async fn main() -> anyhow::Result<()> {
     // Read the current keys, and then every later change.
     let mut watch = client.watch_with_initial("tour/").await?;
     client.set("tour/later", "hello").await?;
-    while let TypedWatched::Initial(initial) = watch.next().await? {
+    while let Watched::Initial(initial) = watch.next().await? {
         println!("{:?} is {:?}", initial.key, initial.value);
     }
     println!("the first change is {:?}", watch.next().await?);

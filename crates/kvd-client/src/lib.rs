@@ -75,7 +75,7 @@
 //! | Run a one-shot transaction | [`transaction`](Client::transaction) with a [`Txn`] |
 //! | Run an interactive transaction | [`update`](Client::update) (read-write), [`view`](Client::view) (read-only) |
 //! | Select a database | [`database`](Client::database), or [`all_databases`](Client::all_databases) for backups |
-//! | Watch for changes | [`open_watch`](Client::open_watch), [`open_watch_all_types`](Client::open_watch_all_types) |
+//! | Watch for changes | [`open_watch`](Client::open_watch) |
 //! | Read the current keys, and then their changes | [`watch_with_initial`](Client::watch_with_initial) |
 //! | List keys | [`pages`](Client::pages), or [`pages_after`](Client::pages_after) to start after a key |
 //! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
@@ -177,8 +177,8 @@ pub use kvd_rest::body::{
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
     InvalidMessage, ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer,
     MultiSetAnswer, NoBatchForm, OpResult, OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer,
-    Restrictions, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer,
-    WatchCommit, WatchEvent, WatchLagged, WatchStats, WhoamiAnswer, WhoamiDetails,
+    Restrictions, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WatchStats,
+    WhoamiAnswer, WhoamiDetails,
 };
 pub use kvd_rest::clients::{ClientEntry, ClientsAnswer};
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
@@ -202,4 +202,4 @@ pub use subscription::Subscriber;
 pub use tokens::TokenList;
 pub use tx::Tx;
 pub use txn::Txn;
-pub use watch::{TypedWatch, TypedWatched, Watch, WatchOptions, Watched};
+pub use watch::{Watch, WatchOptions, Watched};

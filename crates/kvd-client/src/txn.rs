@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Uri;
-use kvd_rest::body::{TransactionAnswer, TypedTransactionAnswer, encode_transaction};
+use kvd_rest::body::{TransactionAnswer, encode_transaction};
 use kvd_rest::collections::{Amount, End, Member, MemberWrite, Step, ValueType};
 use kvd_rest::database;
 use kvd_types::{Check, Command, Condition, Delete, ExpiryCondition, Key, KeyTooLong, Modify, Rule, Set, Ttl};
@@ -206,15 +206,7 @@ impl Client {
     ///
     /// As with every write, [`Error::outcome_is_unknown`] means that the transaction may have been applied. It is safe
     /// to repeat if its checks cannot pass twice.
-    ///
-    /// A write to members has the result [`OpResult::Set`](crate::OpResult::Set). Use
-    /// [`transaction_all_types`](Client::transaction_all_types) to get its counts and values.
     pub async fn transaction(&self, txn: &Txn) -> Result<TransactionAnswer<'static>, Error> {
-        self.call_merged(txn.request(self)?).await
-    }
-
-    /// Like [`transaction`](Client::transaction), but returns the whole result of each write to members.
-    pub async fn transaction_all_types(&self, txn: &Txn) -> Result<TypedTransactionAnswer<'static>, Error> {
         self.call_merged(txn.request(self)?).await
     }
 }

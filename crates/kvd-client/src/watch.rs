@@ -1,7 +1,6 @@
 //! Streams commits from `/v1/watch` as server-sent events, and resumes the stream after a lost connection.
 
-use kvd_rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchEvent, WatchLagged};
-use kvd_rest::collections::Patch;
+use kvd_rest::body::{Format, InvalidMessage, Message, WatchCommit, WatchLagged};
 use kvd_types::Revision;
 use sse_stream::Sse;
 
@@ -20,7 +19,8 @@ pub struct WatchOptions {
 }
 
 /// An event from a [`Watch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub enum Watched {
     /// All changes that one commit made to the watched keys.
     Commit(WatchCommit),
@@ -29,16 +29,6 @@ pub enum Watched {
     ///
     /// If [`Client::watch`] could not connect at first, this is the first event, and its `revision` is 0.
     Lagged(WatchLagged),
-}
-
-/// An event from a [`TypedWatch`].
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub enum TypedWatched {
-    /// All changes that one commit made to the watched keys.
-    Commit(TypedCommit),
-    /// See [`Watched::Lagged`].
-    Lagged(WatchLagged),
     /// A key that existed at the start. Only [`Client::watch_with_initial`] reports it.
     Initial(InitialKey),
     /// All initial keys have been reported, and the changes after this revision follow. With partitions, it is the highest
@@ -46,34 +36,10 @@ pub enum TypedWatched {
     InitialEnd(Revision),
 }
 
-/// A stream of changes to keys of any type; see [`Client::watch_all_types`].
-#[derive(Debug)]
-pub struct TypedWatch {
-    /// The keys to report before any change.
-    initial: Option<Box<InitialKeys>>,
-    changes: Watch,
-}
-
-impl TypedWatch {
-    pub(crate) fn new(changes: Watch) -> TypedWatch {
-        TypedWatch { initial: None, changes }
-    }
-
-    /// Waits for the next event. It reconnects and fails like [`Watch::next`].
-    pub async fn next(&mut self) -> Result<TypedWatched, Error> {
-        let Some(initial) = &mut self.initial else { return self.changes.next_event().await };
-        if let Some(key) = initial.next().await? {
-            return Ok(TypedWatched::Initial(key));
-        }
-
-        let revision = initial.revision();
-        self.initial = None;
-        Ok(TypedWatched::InitialEnd(revision))
-    }
-}
-
 /// A stream of changes; see [`Client::watch`].
 pub struct Watch {
+    /// The keys to report before any change.
+    initial: Option<Box<InitialKeys>>,
     stream: EventStream<Cursor>,
     /// Whether the first attempt to connect has failed, and the caller has yet to learn of the resulting gap.
     is_late: bool,
@@ -89,29 +55,19 @@ impl Client {
         client
     }
 
-    /// Like [`watch`](Client::watch), but also reports the edits of collections.
-    pub fn watch_all_types(&self, options: WatchOptions) -> TypedWatch {
-        TypedWatch::new(Watch::early(self, options).spawned())
-    }
-
-    /// Like [`open_watch`](Client::open_watch), but also reports the edits of collections.
-    pub async fn open_watch_all_types(&self, options: WatchOptions) -> Result<TypedWatch, Error> {
-        Watch::open(self, options).await.map(TypedWatch::new)
-    }
-
-    /// Reports each current key with the prefix once, then [`TypedWatched::InitialEnd`], and then every later change. The
+    /// Reports each current key with the prefix once, then [`Watched::InitialEnd`], and then every later change. The
     /// keys are a snapshot, in no particular order, and the changes start directly after that snapshot.
     ///
     /// ```no_run
-    /// use kvd_client::TypedWatched;
+    /// use kvd_client::Watched;
     ///
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
     /// let mut watch = client.watch_with_initial("config/").await?;
     /// loop {
     ///     match watch.next().await? {
-    ///         TypedWatched::Initial(initial) => println!("{:?} is {:?}", initial.key, initial.value),
-    ///         TypedWatched::Commit(typed) => println!("changes at {}", typed.commit.revision),
-    ///         TypedWatched::Lagged(_) => watch = client.watch_with_initial("config/").await?,
+    ///         Watched::Initial(initial) => println!("{:?} is {:?}", initial.key, initial.value),
+    ///         Watched::Commit(commit) => println!("changes at {}", commit.revision),
+    ///         Watched::Lagged(_) => watch = client.watch_with_initial("config/").await?,
     ///         _ => {}
     ///     }
     /// }
@@ -120,19 +76,20 @@ impl Client {
     ///
     /// # Errors
     /// The keys come from an [`export`](Client::export), which cannot resume. If `next` fails before
-    /// [`InitialEnd`](TypedWatched::InitialEnd), it keeps failing, so start another watch.
-    pub async fn watch_with_initial(&self, prefix: impl AsRef<[u8]>) -> Result<TypedWatch, Error> {
+    /// [`InitialEnd`](Watched::InitialEnd), it keeps failing, so start another watch.
+    pub async fn watch_with_initial(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
         let prefix = prefix.as_ref().to_vec();
 
         // The watch connects before the export, because a server without persistence retains commits only from its first
         // watch on. The watch also notices if the store is replaced in between.
         let options = WatchOptions { prefix: prefix.clone(), from: None };
-        let mut changes = Watch::open(self, options).await?;
+        let mut watch = Watch::open(self, options).await?;
         let exported = self.export(ExportOptions { prefix, sorted: false, format: Format::Json }).await?;
 
-        changes.stream.source.advance(Some(exported.position().to_string()));
-        changes.stream.connect().await?;
-        Ok(TypedWatch { initial: Some(Box::new(InitialKeys::new(exported))), changes })
+        watch.stream.source.advance(Some(exported.position().to_string()));
+        watch.stream.connect().await?;
+        watch.initial = Some(Box::new(InitialKeys::new(exported)));
+        Ok(watch)
     }
 
     /// Like [`open_watch`](Client::open_watch), but connects in the background, and leaves errors to [`Watch::next`].
@@ -140,11 +97,13 @@ impl Client {
     /// Later requests of this client and its clones wait until the watch has connected, so the watch misses no change that
     /// follows such a request. It can miss a change that another client makes earlier.
     pub fn watch(&self, options: WatchOptions) -> Watch {
-        Watch::early(self, options).spawned()
+        let watch = Watch::early(self, options);
+        watch.stream.spawn_opening();
+        watch
     }
 
-    /// Returns a stream of changes to the keys that match `options`. A change of a collection is a [`WatchEvent::Patched`],
-    /// without its edits. The stream is connected, so it reports every change after this call.
+    /// Returns a stream of changes to the keys that match `options`. The stream is connected, so it reports every change
+    /// after this call.
     ///
     /// ```no_run
     /// use kvd_client::{Watched, WatchOptions};
@@ -155,6 +114,7 @@ impl Client {
     ///     match watch.next().await? {
     ///         Watched::Commit(commit) => println!("{} changes at {}", commit.events.len(), commit.revision),
     ///         Watched::Lagged(lagged) => println!("missed changes before revision {}", lagged.oldest),
+    ///         _ => {}
     ///     }
     /// }
     /// # }
@@ -166,7 +126,8 @@ impl Client {
 
 impl Watch {
     fn new(client: &Client, WatchOptions { prefix, from }: WatchOptions) -> Watch {
-        Watch { stream: EventStream::new(client, Cursor::new(Content::Events, prefix, from)), is_late: false }
+        let stream = EventStream::new(client, Cursor::new(Content::Events, prefix, from));
+        Watch { initial: None, stream, is_late: false }
     }
 
     async fn open(client: &Client, options: WatchOptions) -> Result<Watch, Error> {
@@ -185,11 +146,6 @@ impl Watch {
         watch
     }
 
-    fn spawned(self) -> Watch {
-        self.stream.spawn_opening();
-        self
-    }
-
     /// Waits for the next event, without a timeout.
     ///
     /// If the connection is lost, the watch [reconnects](crate#streams) and resumes without repeating events. It reports any
@@ -202,25 +158,20 @@ impl Watch {
     ///   far.
     /// - Connection errors: the first connection has failed, or all attempts to reconnect have. The next call tries again.
     pub async fn next(&mut self) -> Result<Watched, Error> {
-        Ok(match self.next_event().await? {
-            TypedWatched::Commit(TypedCommit { mut commit, patches, .. }) => {
-                let without_edits = |Patch { key, etag, value_type, .. }| WatchEvent::Patched { key, etag, value_type };
-                commit.events.extend(patches.into_iter().map(without_edits));
-                Watched::Commit(commit)
+        if let Some(initial) = &mut self.initial {
+            if let Some(key) = initial.next().await? {
+                return Ok(Watched::Initial(key));
             }
-            TypedWatched::Lagged(lagged) => Watched::Lagged(lagged),
-            TypedWatched::Initial(_) | TypedWatched::InitialEnd(_) => {
-                unreachable!("only a typed watch has initial keys")
-            }
-        })
-    }
+            let revision = initial.revision();
+            self.initial = None;
+            return Ok(Watched::InitialEnd(revision));
+        }
 
-    async fn next_event(&mut self) -> Result<TypedWatched, Error> {
         self.is_late |= self.stream.discard_failed_opening();
         if self.is_late {
             self.stream.connect().await?;
             self.is_late = false;
-            return Ok(TypedWatched::Lagged(WatchLagged { revision: Revision(0), oldest: self.stream.source.start() }));
+            return Ok(Watched::Lagged(WatchLagged { revision: Revision(0), oldest: self.stream.source.start() }));
         }
 
         loop {
@@ -233,16 +184,16 @@ impl Watch {
 
     /// Decodes a server-sent event and updates the resume position. Returns `None` if there is nothing to report to the
     /// caller.
-    fn read(&mut self, event: Sse) -> Result<Option<TypedWatched>, InvalidMessage> {
+    fn read(&mut self, event: Sse) -> Result<Option<Watched>, InvalidMessage> {
         let stream = &mut self.stream;
         let watched = match (event.event.as_deref(), event.data) {
             (Some("lagged"), Some(data)) => {
                 let lagged = WatchLagged::decode(Format::Json, data.as_bytes())?;
                 stream.disconnect();
                 stream.source.skip_to(lagged.oldest, event.id);
-                return Ok(Some(TypedWatched::Lagged(lagged)));
+                return Ok(Some(Watched::Lagged(lagged)));
             }
-            (Some("commit"), Some(data)) => Some(TypedWatched::Commit(TypedCommit::from_json(data.as_bytes())?)),
+            (Some("commit"), Some(data)) => Some(Watched::Commit(WatchCommit::from_json(data.as_bytes())?)),
             // The event was truncated before its data. The server resends it after the client reconnects.
             (Some("lagged" | "commit"), None) => return Ok(None),
             // An event with only an ID advances the resume position. Unknown event types from newer servers are

@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use kvd_types::{Command, Epoch, Error, Key, Now, Partitions, Reply, Revision, Transfer};
 
 use super::body::{
-    Format, GetItem, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem, TypedResult,
-    TypedTransactionAnswer, encode,
+    Format, GetItem, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, SetItem, TransactionAnswer,
+    encode,
 };
 use super::code::{BAD_HEADER, BAD_QUERY, CONFLICT, CROSS_PARTITION};
 use super::headers::{Header, Headers};
@@ -101,11 +101,11 @@ impl ResponseBuilder {
             }
             (Reply::Transaction { failed_checks, replies, .. }, Command::Transaction(transaction)) => {
                 let results = transaction.branch(failed_checks.is_empty()).iter().zip(replies);
-                let results = results
-                    .map(|(command, reply)| TypedResult::new(store(command.single_key()?), command, reply.ok()?));
+                let results =
+                    results.map(|(command, reply)| OpResult::new(store(command.single_key()?), command, reply.ok()?));
                 let results = results.collect::<Option<_>>().ok_or_else(Problem::internal)?;
                 let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();
-                self.merged(revisions, &TypedTransactionAnswer { revision, failed_checks, results })
+                self.merged(revisions, &TransactionAnswer { revision, failed_checks, results })
             }
             _ => return Err(Problem::internal()),
         })

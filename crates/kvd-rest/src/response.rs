@@ -13,8 +13,8 @@ use kvd_types::{Command, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule
 use self::value::written_value;
 use super::body::{
     AddedStats, BackupStats, BeginAnswer, ClientMemoryStats, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer,
-    ImportAnswer, IncrementAnswer, InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, ReloadAnswer,
-    ServerStats, SetItem, StatsAnswer, TtlAnswer, TypedResult, TypedTransactionAnswer, encode_entries,
+    ImportAnswer, IncrementAnswer, InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, OpResult,
+    ReloadAnswer, ServerStats, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, encode_entries,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -340,11 +340,11 @@ impl ResponseBuilder {
         replies: Vec<Reply>,
     ) -> Result<Response, Problem> {
         let commands = transaction.branch(failed_checks.is_empty());
-        let results = commands.iter().zip(replies).map(|(command, reply)| TypedResult::new(store, command, reply));
+        let results = commands.iter().zip(replies).map(|(command, reply)| OpResult::new(store, command, reply));
         let results: Option<Vec<_>> = results.collect();
         let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();
         let results = results.filter(|results| results.len() == commands.len()).ok_or_else(Problem::internal)?;
-        Ok(self.message(revision, &TypedTransactionAnswer { revision, failed_checks, results }))
+        Ok(self.message(revision, &TransactionAnswer { revision, failed_checks, results }))
     }
 
     /// Builds the response to a write that returns the previous or new value.

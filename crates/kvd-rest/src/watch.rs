@@ -420,7 +420,7 @@ impl CommitEncoder {
             to.extend(encode_change_head(effect));
         } else {
             let event = WatchEvent::new(effect, self.etag);
-            to.extend(encode(Format::Json, &EventWire::without_value(&event, database_of(effect), Format::Json)));
+            to.extend(encode(Format::Json, &EventWire::without_value(&event, database_of(effect))));
         }
         if self.value_of(effect).is_some() {
             // Remove the closing brace, which is written after the value.

@@ -264,6 +264,7 @@ fn kind(result: &OpResult<'_>) -> &'static str {
         OpResult::Incremented(_) => "incr",
         OpResult::Appended { .. } => "append",
         OpResult::Expired { .. } => "expire",
+        other => panic!("{other:?}"),
     }
 }
 

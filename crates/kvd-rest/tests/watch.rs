@@ -2,10 +2,10 @@
 //! equal the message that the client decodes.
 
 use bytes::Bytes;
-use kvd_rest::body::{Format, Message, WatchCommit, WatchEvent, WatchLagged};
+use kvd_rest::body::{WatchCommit, WatchEvent, WatchLagged};
 use kvd_rest::request::RequestKind;
 use kvd_rest::watch::{CommitEncoder, Filter, Watch, head, write_lagged, write_position};
-use kvd_types::{ContentType, Effect, Key, Reason, Revision};
+use kvd_types::{ContentType, Database, Effect, Key, Reason, Revision};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -155,7 +155,7 @@ fn commit_of(revision: u64, effects: &[Effect<'_>]) -> WatchCommit {
         Effect::Clear(_) => WatchEvent::Cleared,
         Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
     };
-    WatchCommit { revision: Revision(revision), events: effects.iter().map(event).collect() }
+    WatchCommit::new(Revision(revision), effects.iter().map(event).collect())
 }
 
 fn data(text: &str) -> &str {
@@ -190,7 +190,7 @@ fn a_commit_is_one_event() {
     assert_eq!(text_of(57, &effects, false).0, expected);
 
     let cleared = "id: 58\nevent: commit\ndata: {\"revision\":58,\"events\":[{\"op\":\"clear\"}]}\n\n";
-    assert_eq!(text_of(58, &[Effect::Clear(kvd_types::Database::ZERO)], false).0, cleared);
+    assert_eq!(text_of(58, &[Effect::Clear(Database::ZERO)], false).0, cleared);
     assert_eq!(text_of(59, &[], false).0, "", "a commit without changes produces no event");
     assert!(!CommitEncoder::new(etag(1), false).has_begun());
 }
@@ -211,8 +211,8 @@ fn large_value_is_encoded_in_small_chunks() {
         let effects = [put(value)];
         let (text, longest) = text_of(7, &effects, false);
         assert!(longest < 6 * (48 << 10) + 1_000, "{longest} bytes at once");
-        assert_eq!(data(&text).as_bytes(), commit_of(7, &effects).encode(Format::Json, false));
-        assert_eq!(WatchCommit::decode(Format::Json, data(&text).as_bytes()).unwrap(), commit_of(7, &effects));
+        assert_eq!(data(&text).as_bytes(), commit_of(7, &effects).to_json(Database::ZERO, false));
+        assert_eq!(WatchCommit::from_json(data(&text).as_bytes()).unwrap(), commit_of(7, &effects));
     }
 }
 
@@ -234,7 +234,7 @@ fn effect() -> impl Strategy<Value = Effect<'static>> {
 
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (vec(any::<u8>(), 0..20), reason).prop_map(|(name, reason)| Effect::Delete { key: key(name), reason });
-    prop_oneof![6 => put, 3 => delete, 1 => Just(Effect::Clear(kvd_types::Database::ZERO))]
+    prop_oneof![6 => put, 3 => delete, 1 => Just(Effect::Clear(Database::ZERO))]
 }
 
 proptest! {
@@ -242,11 +242,9 @@ proptest! {
     fn chunked_encoding_equals_the_message(revision in 0..1_u64 << 53, effects in vec(effect(), 1..5), base64 in any::<bool>()) {
         let (text, _) = text_of(revision, &effects, base64);
         let commit = commit_of(revision, &effects);
-        prop_assert_eq!(data(&text).as_bytes(), commit.encode(Format::Json, base64));
+        prop_assert_eq!(data(&text).as_bytes(), commit.to_json(Database::ZERO, base64));
         prop_assert_eq!(text.lines().count(), 4, "each field is one line");
-        for format in [Format::Json, Format::Cbor] {
-            prop_assert_eq!(&WatchCommit::decode(format, &commit.encode(format, base64)).unwrap(), &commit);
-        }
+        prop_assert_eq!(WatchCommit::from_json(data(&text).as_bytes()).unwrap(), commit);
     }
 }
 
@@ -267,10 +265,10 @@ fn position_and_lagged_events_are_encoded() {
 
 #[test]
 fn decoding_ignores_unknown_fields_and_rejects_malformed_events() {
-    let decode = |text: &str| WatchCommit::decode(Format::Json, text.as_bytes());
+    let decode = |text: &str| WatchCommit::from_json(text.as_bytes());
     let newer = r#"{"revision":5,"by":"x","events":[{"op":"delete","key":"a","more":[1]}]}"#;
     let removed = WatchEvent::Removed { key: key("a"), reason: Reason::Asked };
-    assert_eq!(decode(newer), Ok(WatchCommit { revision: Revision(5), events: vec![removed] }));
+    assert_eq!(decode(newer), Ok(WatchCommit::new(Revision(5), vec![removed])));
 
     let set = format!(r#"{{"op":"set","key":"a","etag":"{EPOCH}-5","size":1,"value":"1"}}"#);
     assert!(decode(&format!(r#"{{"revision":5,"events":[{set}]}}"#)).is_ok());

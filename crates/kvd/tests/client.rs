@@ -166,7 +166,7 @@ fn watch_delivers_past_and_new_commits() {
 
     let mut next = || match watch.next().unwrap().unwrap() {
         Watched::Commit(commit) => (commit.revision.0, commit.events.len()),
-        Watched::Lagged(lagged) => panic!("{lagged:?}"),
+        other => panic!("{other:?}"),
     };
 
     assert_eq!(next(), (1, 1));
@@ -224,7 +224,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream) {
 fn revision(watched: Option<Result<Watched, Error>>) -> u64 {
     match watched.unwrap().unwrap() {
         Watched::Commit(commit) => commit.revision.0,
-        Watched::Lagged(lagged) => panic!("{lagged:?}"),
+        other => panic!("{other:?}"),
     }
 }
 

@@ -2,23 +2,13 @@
 
 use std::io::{self, Write};
 
-use kvd_client::{Key, MemberEdit, Revision, TypedCommit, ValueType, WatchEvent};
+use kvd_client::{Key, MemberEdit, Revision, ValueType, WatchCommit, WatchEvent};
 use kvd_types::{Database, Reason};
 use serde_json::{Map, Value};
 
 use super::members::edit_summary;
 use super::{document, preview};
 use crate::escape::escape;
-
-/// Returns the operation name and the key of an event.
-fn named<'e>(event: &'e WatchEvent<'_>) -> (&'static str, Option<&'e Key<'e>>) {
-    match event {
-        WatchEvent::Set { key, .. } => ("set", Some(key)),
-        WatchEvent::Patched { key, .. } => ("patch", Some(key)),
-        WatchEvent::Removed { key, reason } => (removal_name(*reason), Some(key)),
-        WatchEvent::Cleared => ("clear", None),
-    }
-}
 
 /// Returns the REST API's name for the reason that a key was removed.
 pub(crate) fn removal_name(reason: Reason) -> &'static str {
@@ -73,27 +63,23 @@ impl Row<'_> {
     }
 }
 
-fn rows(typed: &TypedCommit) -> impl Iterator<Item = Row<'_>> {
-    let revision = typed.commit.revision;
-    let events = typed.commit.events.iter().map(move |event| {
-        let (op, key) = named(event);
-        let detail = if let WatchEvent::Set { value, .. } = event { Detail::Value(value) } else { Detail::None };
-        Row { revision, op, key, detail }
-    });
-
-    let patches = typed.patches.iter().map(move |patch| {
-        let detail = Detail::Edits(patch.value_type, &patch.edits);
-        Row { revision, op: "patch", key: Some(&patch.key), detail }
-    });
-    events.chain(patches)
+fn rows(commit: &WatchCommit) -> impl Iterator<Item = Row<'_>> {
+    commit.events.iter().map(|event| {
+        let detail = match event {
+            WatchEvent::Set { value, .. } => Detail::Value(value),
+            WatchEvent::Patched(patch) => Detail::Edits(patch.value_type, &patch.edits),
+            _ => Detail::None,
+        };
+        Row { revision: commit.revision, op: event.op(), key: event.key(), detail }
+    })
 }
 
-pub(crate) fn change_tsv(out: &mut impl Write, typed: &TypedCommit) -> io::Result<()> {
-    rows(typed).try_for_each(|row| row.write_tsv(out))
+pub(crate) fn change_tsv(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
+    rows(commit).try_for_each(|row| row.write_tsv(out))
 }
 
-pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, typed: &TypedCommit) -> io::Result<()> {
-    rows(typed).try_for_each(|row| row.write_columns(out, width))
+pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, commit: &WatchCommit) -> io::Result<()> {
+    rows(commit).try_for_each(|row| row.write_columns(out, width))
 }
 
 fn cut(line: &str, width: Option<u16>) -> String {
@@ -105,8 +91,8 @@ fn cut(line: &str, width: Option<u16>) -> String {
 }
 
 /// Writes the changed keys unescaped, one per line.
-pub(crate) fn change_raw(out: &mut impl Write, TypedCommit { commit, patches, .. }: &TypedCommit) -> io::Result<()> {
-    for key in commit.events.iter().filter_map(|event| named(event).1).chain(patches.iter().map(|patch| &patch.key)) {
+pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
+    for key in commit.events.iter().filter_map(WatchEvent::key) {
         out.write_all(key.as_bytes())?;
         out.write_all(b"\n")?;
     }
@@ -114,11 +100,11 @@ pub(crate) fn change_raw(out: &mut impl Write, TypedCommit { commit, patches, ..
 }
 
 /// Writes one JSON line per event, including the revision of its commit.
-pub(crate) fn change_lines(out: &mut impl Write, database: Database, typed: &TypedCommit) -> io::Result<()> {
-    let whole: Map<String, Value> = serde_json::from_slice(&typed.to_json(database))?;
+pub(crate) fn change_lines(out: &mut impl Write, database: Database, commit: &WatchCommit) -> io::Result<()> {
+    let whole: Map<String, Value> = serde_json::from_slice(&commit.to_json(database, false))?;
     let events = whole.get("events").and_then(Value::as_array).into_iter().flatten();
     for event in events {
-        let mut fields = Map::from_iter([("revision".to_owned(), typed.commit.revision.0.into())]);
+        let mut fields = Map::from_iter([("revision".to_owned(), commit.revision.0.into())]);
         fields.extend(event.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), value.clone())));
         document(out, &serde_json::to_vec(&fields)?)?;
     }
@@ -127,8 +113,7 @@ pub(crate) fn change_lines(out: &mut impl Write, database: Database, typed: &Typ
 
 #[cfg(test)]
 mod tests {
-    use kvd_client::{Epoch, Etag, WatchCommit};
-    use kvd_rest::body::{Format, Message as _};
+    use kvd_client::{Epoch, Etag};
 
     use super::*;
     use crate::render::shown;
@@ -140,8 +125,7 @@ mod tests {
         let set =
             WatchEvent::Set { key: key("a\tb"), etag, content_type: None, expires_at_ms: None, value: "x\ny".into() };
         let removed = WatchEvent::Removed { key: key("c"), reason: Reason::Expired };
-        let commit = WatchCommit { revision: Revision(57), events: vec![set, removed, WatchEvent::Cleared] };
-        let commit = TypedCommit::from_json(&commit.encode(Format::Json, false)).unwrap();
+        let commit = WatchCommit::new(Revision(57), vec![set, removed, WatchEvent::Cleared]);
 
         assert_eq!(shown(|out| change_tsv(out, &commit)), "57\tset\ta\\tb\tx\\ny\n57\texpire\tc\n57\tclear\n");
         assert_eq!(

@@ -5,7 +5,7 @@ use std::slice;
 use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{Cell, ContentArrangement, Row};
-use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult, TypedResult};
+use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult};
 
 use super::{duration_ms, member_change, preview, removal_name, table};
 use crate::escape::escape;
@@ -13,16 +13,9 @@ use crate::escape::escape;
 /// Returns the operation name, the key and the machine-readable result, which is `None` for a missing key.
 /// `commands` yields the name of the next write to members, which its result does not show.
 fn outcome<'r>(
-    result: &'r TypedResult<'_>,
+    result: &'r OpResult<'_>,
     commands: &mut slice::Iter<'_, &'static str>,
 ) -> (&'static str, &'r Key<'r>, Option<String>) {
-    let result = match result {
-        TypedResult::Key(result) => result,
-        TypedResult::Members(key, changed) => {
-            return (commands.next().copied().unwrap_or_default(), key, Some(member_change(changed)));
-        }
-    };
-
     match result {
         OpResult::Got(item) => ("get", &item.key, item.found.as_ref().map(|found| escape(&found.value))),
         OpResult::Set(item) => ("set", &item.key, item.etag.map(|etag| etag.revision.to_string())),
@@ -33,13 +26,17 @@ fn outcome<'r>(
             let ttl = ttl_ms.map_or("none".to_owned(), |ms| ms.to_string());
             ("expire", key, found.then_some(ttl))
         }
+        OpResult::Members { key, changed } => {
+            (commands.next().copied().unwrap_or_default(), key, Some(member_change(changed)))
+        }
+        other => unreachable!("no command of a script has the result {other:?}"),
     }
 }
 
 /// Writes the operation, key and result as TSV. The result is omitted for a missing key.
 pub(crate) fn results_tsv(
     out: &mut impl Write,
-    results: &[TypedResult<'_>],
+    results: &[OpResult<'_>],
     member_commands: &[&'static str],
 ) -> io::Result<()> {
     let mut member_commands = member_commands.iter();
@@ -55,9 +52,9 @@ pub(crate) fn results_tsv(
 }
 
 /// Writes the values that were read, without separators.
-pub(crate) fn results_raw(out: &mut impl Write, results: &[TypedResult<'_>]) -> io::Result<()> {
+pub(crate) fn results_raw(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
     for result in results {
-        if let TypedResult::Key(OpResult::Got(item)) = result
+        if let OpResult::Got(item) = result
             && let Some(found) = &item.found
         {
             out.write_all(&found.value)?;
@@ -70,7 +67,7 @@ pub(crate) fn results_raw(out: &mut impl Write, results: &[TypedResult<'_>]) -> 
 pub(crate) fn results_table(
     out: &mut impl Write,
     width: Option<u16>,
-    results: &[TypedResult<'_>],
+    results: &[OpResult<'_>],
     member_commands: &[&'static str],
 ) -> io::Result<()> {
     let mut table = table(["operation", "key", "result"]);
@@ -83,15 +80,15 @@ pub(crate) fn results_table(
         let (op, key, text) = outcome(result, &mut member_commands);
         let text = match (result, text) {
             (_, None) => "(missing)".to_owned(),
-            (TypedResult::Key(OpResult::Got(item)), Some(_)) => {
+            (OpResult::Got(item), Some(_)) => {
                 item.found.as_ref().map(|found| preview(&found.value)).unwrap_or_default()
             }
-            (TypedResult::Key(OpResult::Set(_)), Some(revision)) => format!("revision {revision}"),
-            (TypedResult::Key(OpResult::Appended { .. }), Some(size)) => format!("{size} bytes"),
-            (TypedResult::Key(OpResult::Expired { ttl_ms: Some(ms), .. }), Some(_)) => {
+            (OpResult::Set(_), Some(revision)) => format!("revision {revision}"),
+            (OpResult::Appended { .. }, Some(size)) => format!("{size} bytes"),
+            (OpResult::Expired { ttl_ms: Some(ms), .. }, Some(_)) => {
                 format!("expires in {}", duration_ms(*ms))
             }
-            (TypedResult::Key(OpResult::Expired { .. }), Some(_)) => "no expiry".to_owned(),
+            (OpResult::Expired { .. }, Some(_)) => "no expiry".to_owned(),
             (_, Some(text)) => text,
         };
 
@@ -154,8 +151,7 @@ mod tests {
             OpResult::Appended { key: key("l"), size: 7 },
             OpResult::Expired { key: key("t"), found: true, ttl_ms: Some(90_000) },
             OpResult::Expired { key: key("u"), found: true, ttl_ms: None },
-        ]
-        .map(TypedResult::Key);
+        ];
 
         assert_eq!(
             shown(|out| results_tsv(out, &results, &[])),

@@ -13,7 +13,7 @@ use crate::render::{self, Output, View};
 
 /// Runs a script as one request. Returns the conflict exit code if a check failed.
 pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> Result<Exit, Failure> {
-    let answer = client.transaction_all_types(&script.txn).map_err(|error| refused(script, error))?;
+    let answer = client.transaction(&script.txn).map_err(|error| refused(script, error))?;
 
     let member_commands = script.member_commands(answer.is_committed());
     let out = &mut output.out;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use kvd_client::{Error, Revision, StatusCode, TypedCommit, TypedWatched, WatchLagged, WatchOptions, blocking};
+use kvd_client::{Error, Revision, StatusCode, WatchCommit, WatchLagged, WatchOptions, Watched, blocking};
 use kvd_types::Database;
 
 use super::Connection;
@@ -12,7 +12,7 @@ use crate::render::{self, Output, View};
 
 pub(super) const GAP_HINT: &str = "to continue after such a gap, add --allow-gaps";
 
-pub(super) type Events = Box<dyn Iterator<Item = Result<TypedWatched, Error>> + Send>;
+pub(super) type Events = Box<dyn Iterator<Item = Result<Watched, Error>> + Send>;
 
 /// Connects, and returns the events that the arguments select.
 pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch) -> Result<Events, Error> {
@@ -20,7 +20,7 @@ pub(super) fn open(client: &blocking::Client, prefix: Vec<u8>, arguments: &Watch
         return Ok(Box::new(client.watch_with_initial(prefix)?));
     }
     let options = WatchOptions { prefix, from: arguments.from.map(Revision) };
-    Ok(Box::new(client.open_watch_all_types(options)?))
+    Ok(Box::new(client.open_watch(options)?))
 }
 
 /// Prints changes until the process is interrupted, standard output is closed, or the watch misses changes.
@@ -35,12 +35,12 @@ pub(super) fn watch(
 
     for event in open(&client, prefix, arguments)? {
         match event.map_err(explain)? {
-            TypedWatched::Initial(initial) => render::initial_key(output, database, &initial)?,
-            TypedWatched::InitialEnd(revision) if arguments.mark_end => render::initial_end(output, revision)?,
-            TypedWatched::InitialEnd(_) => output.out.flush()?,
-            TypedWatched::Commit(commit) => print(output, database, &commit)?,
-            TypedWatched::Lagged(lagged) if arguments.allow_gaps => output.warn(describe_gap(lagged))?,
-            TypedWatched::Lagged(lagged) => {
+            Watched::Initial(initial) => render::initial_key(output, database, &initial)?,
+            Watched::InitialEnd(revision) if arguments.mark_end => render::initial_end(output, revision)?,
+            Watched::InitialEnd(_) => output.out.flush()?,
+            Watched::Commit(commit) => print(output, database, &commit)?,
+            Watched::Lagged(lagged) if arguments.allow_gaps => output.warn(describe_gap(lagged))?,
+            Watched::Lagged(lagged) => {
                 return Err(Failure::new(Exit::Conflict, anyhow::Error::msg(describe_gap(lagged))).hint(GAP_HINT));
             }
             other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
@@ -62,10 +62,10 @@ fn describe_gap(WatchLagged { revision, oldest }: WatchLagged) -> String {
     format!("{cause}: any changes after revision {revision} and before {oldest} were missed")
 }
 
-fn print(output: &mut Output, database: Database, commit: &TypedCommit) -> io::Result<()> {
+fn print(output: &mut Output, database: Database, commit: &WatchCommit) -> io::Result<()> {
     let out = &mut output.out;
     match output.view {
-        View::Json => render::document(out, &commit.to_json(database))?,
+        View::Json => render::document(out, &commit.to_json(database, false))?,
         View::Ndjson => render::change_lines(out, database, commit)?,
         View::Human | View::Table => render::change_columns(out, output.width, commit)?,
         View::Piped | View::Tsv | View::Env => render::change_tsv(out, commit)?,

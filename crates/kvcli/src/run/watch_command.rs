@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use kvd_client::{Error, Revision, TypedWatched, WatchEvent};
+use kvd_client::{Error, Revision, Watched};
 
 use super::job::{self, Job, POLL_PERIOD, Signals};
 use super::watch::{self, Events};
@@ -164,36 +164,31 @@ impl Burst {
         let mut burst = Burst::new();
         for event in events {
             match event? {
-                TypedWatched::Initial(initial) => burst.add_key(initial.key.as_bytes()),
-                TypedWatched::InitialEnd(revision) => return Ok(Burst { revision, ..burst }),
+                Watched::Initial(initial) => burst.add_key(initial.key.as_bytes()),
+                Watched::InitialEnd(revision) => return Ok(Burst { revision, ..burst }),
                 other => burst.add(&other),
             }
         }
         Ok(burst)
     }
 
-    fn add(&mut self, event: &TypedWatched) {
+    fn add(&mut self, event: &Watched) {
         self.last_at = Instant::now();
-        let typed = match event {
-            TypedWatched::Commit(typed) => typed,
-            TypedWatched::Lagged(lagged) => {
+        let commit = match event {
+            Watched::Commit(commit) => commit,
+            Watched::Lagged(lagged) => {
                 self.revision = Revision(lagged.oldest.0.saturating_sub(1));
                 return self.is_incomplete = true;
             }
             _ => return self.is_incomplete = true,
         };
 
-        self.revision = typed.commit.revision;
-        for event in &typed.commit.events {
-            match event {
-                WatchEvent::Set { key, .. } | WatchEvent::Patched { key, .. } | WatchEvent::Removed { key, .. } => {
-                    self.add_key(key.as_bytes())
-                }
-                WatchEvent::Cleared => self.is_incomplete = true,
+        self.revision = commit.revision;
+        for event in &commit.events {
+            match event.key() {
+                Some(key) => self.add_key(key.as_bytes()),
+                None => self.is_incomplete = true,
             }
-        }
-        for patch in &typed.patches {
-            self.add_key(patch.key.as_bytes());
         }
     }
 

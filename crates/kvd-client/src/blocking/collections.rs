@@ -3,7 +3,7 @@
 use super::Client;
 use crate::{
     Amount, ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
-    Txn, TypedTransactionAnswer, ValueType,
+    ValueType,
 };
 
 impl Client {
@@ -33,11 +33,6 @@ impl Client {
         options: &ChangeOptions,
     ) -> Result<MembersChanged, Error> {
         self.write(self.client.increment_member(key, value_type, name, by, options))
-    }
-
-    /// See [`crate::Client::transaction_all_types`].
-    pub fn transaction_all_types(&self, txn: &Txn) -> Result<TypedTransactionAnswer<'static>, Error> {
-        self.write(self.client.transaction_all_types(txn))
     }
 
     /// See [`crate::Client::remove_members`].

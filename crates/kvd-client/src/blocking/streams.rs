@@ -2,7 +2,7 @@
 //! resume the stream.
 
 use super::Client;
-use crate::{Delivery, Error, Subscriber, TypedWatch, TypedWatched, Watch, WatchOptions, Watched};
+use crate::{Delivery, Error, Subscriber, Watch, WatchOptions, Watched};
 
 impl Client {
     /// See [`crate::Client::resuming_exactly`].
@@ -17,12 +17,6 @@ impl Client {
         self.events(Watch::early(&self.client, options), Watch::next)
     }
 
-    /// Like [`watch`](Client::watch), but also reports the edits of collections.
-    pub fn watch_all_types(&self, options: WatchOptions) -> impl Iterator<Item = Result<TypedWatched, Error>> {
-        let watch = Watch::early(&self.client, options);
-        self.events(TypedWatch::new(watch), TypedWatch::next)
-    }
-
     /// See [`crate::Client::open_watch`]. The iterator never ends.
     pub fn open_watch(
         &self,
@@ -32,22 +26,13 @@ impl Client {
         Ok(self.events(watch, Watch::next))
     }
 
-    /// See [`crate::Client::open_watch_all_types`]. The iterator never ends.
-    pub fn open_watch_all_types(
-        &self,
-        options: WatchOptions,
-    ) -> Result<impl Iterator<Item = Result<TypedWatched, Error>> + use<>, Error> {
-        let watch = self.read(self.client.open_watch_all_types(options))?;
-        Ok(self.events(watch, TypedWatch::next))
-    }
-
     /// See [`crate::Client::watch_with_initial`]. The iterator never ends.
     pub fn watch_with_initial<P: AsRef<[u8]>>(
         &self,
         prefix: P,
-    ) -> Result<impl Iterator<Item = Result<TypedWatched, Error>> + use<P>, Error> {
+    ) -> Result<impl Iterator<Item = Result<Watched, Error>> + use<P>, Error> {
         let watch = self.read(self.client.watch_with_initial(prefix))?;
-        Ok(self.events(watch, TypedWatch::next))
+        Ok(self.events(watch, Watch::next))
     }
 
     /// Connects, and returns an endless iterator. See [`crate::Client::subscribe`] and [`Subscriber::next`].

@@ -2,7 +2,7 @@
 //! events were lost.
 
 use crate::support::{MockServer, Reaction, answer, unreachable_url};
-use kvd_client::{Client, Error, Revision, TypedWatched, WatchOptions, Watched, blocking};
+use kvd_client::{Client, Error, Revision, WatchOptions, Watched, blocking};
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\n\
                     connection: close\r\n\r\n";
@@ -22,7 +22,7 @@ async fn revisions(watch: &mut kvd_client::Watch, count: usize) -> Vec<u64> {
     while revisions.len() < count {
         match watch.next().await.unwrap() {
             Watched::Commit(commit) => revisions.push(commit.revision.0),
-            Watched::Lagged(lagged) => panic!("{lagged:?}"),
+            other => panic!("{other:?}"),
         }
     }
     revisions
@@ -151,7 +151,7 @@ async fn no_change_follows_incomplete_initial_keys() {
     let mut watch = Client::new(&server.url).unwrap().watch_with_initial("").await.unwrap();
     assert_eq!(recorded_requests(&server)[2].1.as_deref(), Some("last-event-id: 45"));
 
-    assert!(matches!(watch.next().await, Ok(TypedWatched::Initial(initial)) if initial.revision == Revision(45)));
+    assert!(matches!(watch.next().await, Ok(Watched::Initial(initial)) if initial.revision == Revision(45)));
     for _ in 0..2 {
         assert!(matches!(watch.next().await, Err(Error::ConnectionLost { .. })));
     }

@@ -21,9 +21,7 @@ use super::health::HealthAnswer;
 use super::partitions::PartitionsAnswer;
 use super::record::ImportAnswer;
 use super::report::{ClusterAnswer, InfoAnswer, ReloadAnswer, StatsAnswer, WhoamiAnswer};
-use super::transaction_answer::{
-    BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
-};
+use super::transaction_answer::{BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TtlAnswer};
 use super::{Format, Message};
 use crate::collections::ValueType;
 use crate::store::StoreContext;
@@ -174,6 +172,7 @@ impl<'a> ItemWire<'a> {
             OpResult::Expired { key, found, ttl_ms } => {
                 ItemWire { found: Some(*found), ttl_ms: Some(*ttl_ms), ..ItemWire::new(key, format) }
             }
+            OpResult::Members { .. } => unreachable!("a write to members has a wire type of its own"),
         }
     }
 
@@ -231,7 +230,7 @@ impl<'a> ItemWire<'a> {
     }
 
     /// Converts to an operation result, inferring the operation from the fields that are present.
-    fn into_op(mut self) -> Result<OpResult<'static>, InvalidMessage> {
+    pub(super) fn into_op(mut self) -> Result<OpResult<'static>, InvalidMessage> {
         if let Some(deleted) = self.deleted {
             return Ok(OpResult::Deleted { key: self.take_key()?, deleted });
         }
@@ -324,55 +323,6 @@ impl Message for MultiSetAnswer<'_> {
             replaced: count(wire.replaced)?,
             items: wire.items.into_iter().map(ItemWire::into_set).collect::<Result<_, _>>()?,
         })
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct TransactionWire<T> {
-    committed: bool,
-    branch: Branch,
-    revision: u64,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    failed_checks: Vec<u64>,
-    results: Vec<T>,
-}
-
-impl<T> TransactionWire<T> {
-    pub(super) fn new(revision: Revision, failed_checks: &[u64], results: Vec<T>) -> TransactionWire<T> {
-        let committed = failed_checks.is_empty();
-        let branch = if committed { Branch::Ops } else { Branch::Else };
-        TransactionWire { committed, branch, revision: revision.0, failed_checks: failed_checks.to_vec(), results }
-    }
-}
-
-/// The branch of a transaction that was executed.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Branch {
-    Ops,
-    Else,
-}
-
-impl Message for TransactionAnswer<'_> {
-    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let results = self.results.iter().map(|result| ItemWire::of_op(result, format, base64)).collect();
-        encode(format, &TransactionWire::new(self.revision, &self.failed_checks, results))
-    }
-
-    #[inline]
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: TransactionWire<ItemWire<'_>> = decode_untracked(format, body)?;
-        if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
-            return Err(InvalidMessage::invalid(
-                "#/branch",
-                "`committed`, `branch` and `failed_checks` are \
-                 inconsistent",
-            ));
-        }
-
-        let results = wire.results.into_iter().map(ItemWire::into_op).collect::<Result<_, _>>()?;
-        let failed_checks = wire.failed_checks;
-        Ok(TransactionAnswer { revision: Revision(wire.revision), failed_checks, results })
     }
 }
 

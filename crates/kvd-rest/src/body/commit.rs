@@ -6,15 +6,17 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kvd_types::{ContentType, Database, Effect, Etag, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
+use super::Format;
 use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair};
-use super::{Format, Message};
-use crate::collections::ValueType;
+use crate::collections::Patch;
 use crate::database::shown;
 
 /// The changes that one commit made to the watched keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct WatchCommit {
     /// The revision of the commit.
     pub revision: Revision,
@@ -23,9 +25,10 @@ pub struct WatchCommit {
 }
 
 /// A change to one key or to the entire database.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub enum WatchEvent<'a> {
-    /// A key was set.
+    /// A string was set.
     Set {
         /// The key.
         key: Key<'a>,
@@ -38,16 +41,8 @@ pub enum WatchEvent<'a> {
         /// The new value.
         value: Bytes,
     },
-    /// A collection was created or changed. A watch of all types reports a [`Patch`](crate::collections::Patch) with the edits
-    /// instead.
-    Patched {
-        /// The key.
-        key: Key<'a>,
-        /// The new entity tag.
-        etag: Etag,
-        /// The type of the collection.
-        value_type: ValueType,
-    },
+    /// A collection was created or changed.
+    Patched(Patch),
     /// A key was removed.
     Removed {
         /// The key.
@@ -74,15 +69,13 @@ pub struct WatchLagged {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct EventWire<'a> {
     #[serde(borrow)]
-    pub(super) op: Cow<'a, str>,
+    op: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<u8>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key_b64: Option<Base64<'a>>,
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    value_type: Option<ValueType>,
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<EtagText>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,11 +91,11 @@ pub(crate) struct EventWire<'a> {
     value_b64: Option<Base64<'a>>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct CommitWire<'a> {
     revision: u64,
     #[serde(borrow)]
-    events: Vec<EventWire<'a>>,
+    events: Vec<&'a RawValue>,
 }
 
 const SET: &str = "set";
@@ -112,7 +105,30 @@ const REMOVALS: [(Reason, &str); 3] =
     [(Reason::Asked, "delete"), (Reason::Expired, "expire"), (Reason::Evicted, "evict")];
 
 impl<'a> WatchEvent<'a> {
-    /// Converts an effect of the commit identified by `etag` to an event.
+    /// Returns the changed key, or `None` if the event concerns the entire database.
+    pub fn key(&self) -> Option<&Key<'a>> {
+        match self {
+            WatchEvent::Set { key, .. } | WatchEvent::Patched(Patch { key, .. }) | WatchEvent::Removed { key, .. } => {
+                Some(key)
+            }
+            WatchEvent::Cleared => None,
+        }
+    }
+
+    /// Returns the REST API's name for the change, such as `set` or `expire`.
+    pub fn op(&self) -> &'static str {
+        match self {
+            WatchEvent::Set { .. } => SET,
+            WatchEvent::Patched(_) => PATCH,
+            WatchEvent::Removed { reason, .. } => {
+                let removal = REMOVALS.iter().find(|(candidate, _)| candidate == reason);
+                removal.expect("REMOVALS covers every reason").1
+            }
+            WatchEvent::Cleared => CLEAR,
+        }
+    }
+
+    /// Converts an effect other than a patch to an event. `etag` identifies the commit.
     pub(crate) fn new(effect: &'a Effect<'_>, etag: Etag) -> WatchEvent<'a> {
         match effect {
             Effect::Put { key, value, content_type, expires_at_ms } => WatchEvent::Set {
@@ -123,9 +139,7 @@ impl<'a> WatchEvent<'a> {
                 value: Bytes::clone(value),
             },
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
-            Effect::Patch { key, kind, .. } => {
-                WatchEvent::Patched { key: key.borrow(), etag, value_type: ValueType::of(*kind) }
-            }
+            Effect::Patch { .. } => unreachable!("a watch streams the edits of a patch"),
             Effect::Delta { .. } => unreachable!("a watch replaces a delta with the whole value"),
             Effect::Clear(_) => WatchEvent::Cleared,
         }
@@ -133,44 +147,30 @@ impl<'a> WatchEvent<'a> {
 }
 
 impl<'a> EventWire<'a> {
-    /// Converts an event, leaving out its value.
-    pub(crate) fn without_value(event: &'a WatchEvent<'_>, database: Database, format: Format) -> EventWire<'a> {
-        let db = shown(database);
-        let named = |op: &'static str, key: &'a Key<'_>| {
-            let (key, key_b64) = pair(key.as_bytes(), format, false);
-            EventWire { op: Cow::Borrowed(op), db, key, key_b64, ..EventWire::default() }
-        };
+    /// Converts an event other than a patch, leaving out its value.
+    pub(crate) fn without_value(event: &'a WatchEvent<'_>, database: Database) -> EventWire<'a> {
+        let (key, key_b64) = event.key().map(|key| pair(key.as_bytes(), Format::Json, false)).unwrap_or_default();
+        let wire =
+            EventWire { op: Cow::Borrowed(event.op()), db: shown(database), key, key_b64, ..EventWire::default() };
 
-        match event {
-            WatchEvent::Set { key, etag, content_type, expires_at_ms, value } => EventWire {
-                etag: Some(EtagText(*etag)),
-                size: Some(value.len() as u64),
-                content_type: Some(MediaType::new(content_type)),
-                expires_at_ms: *expires_at_ms,
-                ..named(SET, key)
-            },
-            WatchEvent::Patched { key, etag, value_type } => {
-                EventWire { value_type: Some(*value_type), etag: Some(EtagText(*etag)), ..named(PATCH, key) }
-            }
-            WatchEvent::Removed { key, reason } => {
-                let (_, op) = REMOVALS.iter().find(|(candidate, _)| candidate == reason).expect(
-                    "REMOVALS covers every \
-                     reason",
-                );
-                named(op, key)
-            }
-            WatchEvent::Cleared => EventWire { op: Cow::Borrowed(CLEAR), db, ..EventWire::default() },
+        let WatchEvent::Set { etag, content_type, expires_at_ms, value, .. } = event else { return wire };
+        EventWire {
+            etag: Some(EtagText(*etag)),
+            size: Some(value.len() as u64),
+            content_type: Some(MediaType::new(content_type)),
+            expires_at_ms: *expires_at_ms,
+            ..wire
         }
     }
 
-    fn new(event: &'a WatchEvent<'_>, database: Database, format: Format, base64: bool) -> EventWire<'a> {
-        let wire = EventWire::without_value(event, database, format);
+    fn new(event: &'a WatchEvent<'_>, database: Database, base64: bool) -> EventWire<'a> {
+        let wire = EventWire::without_value(event, database);
         let WatchEvent::Set { value, .. } = event else { return wire };
-        let (value, value_b64) = pair(value, format, base64);
+        let (value, value_b64) = pair(value, Format::Json, base64);
         EventWire { value, value_b64, ..wire }
     }
 
-    pub(super) fn into_event(self) -> Result<WatchEvent<'static>, InvalidMessage> {
+    fn into_event(self) -> Result<WatchEvent<'static>, InvalidMessage> {
         if self.op == CLEAR {
             return Ok(WatchEvent::Cleared);
         }
@@ -181,19 +181,13 @@ impl<'a> EventWire<'a> {
             return Ok(WatchEvent::Removed { key, reason: *reason });
         }
 
-        let etag = self.etag.map(|EtagText(tag)| tag).ok_or_else(|| lacks("`etag`"));
-        if self.op == PATCH {
-            let value_type = self.value_type.ok_or_else(|| lacks("`type`"))?;
-            return Ok(WatchEvent::Patched { key, etag: etag?, value_type });
-        }
-
         if self.op != SET {
             return Err(InvalidMessage::invalid("#/events", format!("unknown `op`: `{}`", self.op)));
         }
         let value = unpair((self.value, self.value_b64)).ok_or_else(|| lacks("`value` or `value_b64`"))?;
         Ok(WatchEvent::Set {
             key,
-            etag: etag?,
+            etag: self.etag.map(|EtagText(tag)| tag).ok_or_else(|| lacks("`etag`"))?,
             content_type: self.content_type.and_then(MediaType::stored),
             expires_at_ms: self.expires_at_ms,
             value: Bytes::from(value.into_owned()),
@@ -206,22 +200,34 @@ fn lacks(what: &str) -> InvalidMessage {
 }
 
 impl WatchCommit {
-    /// Encodes the commit for a watch on `database`.
-    pub fn encode_in(&self, database: Database, format: Format, base64: bool) -> Vec<u8> {
-        let events = self.events.iter().map(|event| EventWire::new(event, database, format, base64)).collect();
-        encode(format, &CommitWire { revision: self.revision.0, events })
-    }
-}
-
-impl Message for WatchCommit {
-    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        self.encode_in(Database::ZERO, format, base64)
+    /// Creates a commit with these events.
+    pub fn new(revision: Revision, events: Vec<WatchEvent<'static>>) -> WatchCommit {
+        WatchCommit { revision, events }
     }
 
+    /// Decodes the data of a `commit` event. Unknown fields are ignored.
     #[inline]
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: CommitWire<'_> = decode_untracked(format, body)?;
-        let events = wire.events.into_iter().map(EventWire::into_event).collect::<Result<_, _>>()?;
+    pub fn from_json(text: &[u8]) -> Result<WatchCommit, InvalidMessage> {
+        let decode_event = |event: &RawValue| {
+            let text = event.get().as_bytes();
+            let wire: EventWire<'_> = decode_untracked(Format::Json, text)?;
+            if wire.op == PATCH { Patch::from_json(text).map(WatchEvent::Patched) } else { wire.into_event() }
+        };
+
+        let wire: CommitWire<'_> = decode_untracked(Format::Json, text)?;
+        let events = wire.events.into_iter().map(decode_event).collect::<Result<_, _>>()?;
         Ok(WatchCommit { revision: Revision(wire.revision), events })
+    }
+
+    /// Encodes the commit as a watch on `database` does. If `base64` is set, all values are encoded in base64.
+    pub fn to_json(&self, database: Database, base64: bool) -> Vec<u8> {
+        let encode_event = |event: &WatchEvent<'_>| match event {
+            WatchEvent::Patched(patch) => patch.to_json(database, base64),
+            event => encode(Format::Json, &EventWire::new(event, database, base64)),
+        };
+
+        let head = format!(r#"{{"revision":{},"events":["#, self.revision);
+        let events: Vec<_> = self.events.iter().map(encode_event).collect();
+        [head.as_bytes(), &events.join(&b','), b"]}"].concat()
     }
 }

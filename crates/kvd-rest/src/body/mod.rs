@@ -6,11 +6,10 @@
 //! | `plain` | A fast parser for batches that contain only keys and values, and the parser of Redis commands |
 //! | `transaction` | Requests to `/v1/txn` and `/v1/tx` |
 //! | `answer`, `answer_wire` | Batch and list responses |
-//! | `transaction_answer` | Transaction, TTL and increment responses |
+//! | `transaction_answer`, `transaction_wire` | Transaction, TTL and increment responses |
 //! | `history` | `/v1/history` and `/v1/rollback` |
 //! | `member` | Members of collections, and the responses that contain them |
 //! | `member_write` | Requests that add, remove and increment members |
-//! | `typed_answer` | The response to a transaction that may change members |
 //! | `record`, `line` | Records of `/v1/export` and `/v1/import` |
 //! | `commit`, `patch` | Events of `/v1/watch` |
 //! | `change` | Records that go from `/v1/watch` to `/v1/import` |
@@ -48,7 +47,7 @@ mod report;
 mod request;
 mod transaction;
 mod transaction_answer;
-mod typed_answer;
+mod transaction_wire;
 
 pub use answer::{
     Found, GetItem, ItemMeta, ListAnswer, ListItem, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
@@ -61,7 +60,6 @@ pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
 pub use member_write::{encode_add, encode_increment, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
-pub use patch::TypedCommit;
 pub use plain::commands::{Commands, InvalidCommand, Shape};
 pub use record::{ImportAnswer, Record, decode_record};
 pub(crate) use report::{AddedStats, ServerStats};
@@ -74,7 +72,6 @@ pub use transaction::{encode_begin, encode_transaction};
 pub use transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
 };
-pub use typed_answer::{TypedResult, TypedTransactionAnswer};
 
 pub(super) use answer_wire::encode_entries;
 pub(super) use bounded::Bounds;

@@ -4,27 +4,16 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kvd_types::collections::{Edit, Section, stream};
-use kvd_types::{Database, Etag, Key, Kind, Revision};
+use kvd_types::{Database, Etag, Key, Kind};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 use super::Format;
 use super::codec::{InvalidMessage, decode_untracked, encode};
-use super::commit::{EventWire, PATCH, WatchCommit};
+use super::commit::PATCH;
 use super::field::{Base64, EtagText, Object, Plain, pair, unpair};
 use super::member::{MemberWire, bytes_of, unknown_member};
 use crate::collections::{Member, MemberEdit, Patch, ValueType, page};
 use crate::database::shown;
-
-/// The changes that one commit made to watched keys of any type. A key occurs at most once.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct TypedCommit {
-    /// The revision, the writes of strings and the removals of keys. Its `events` may be empty.
-    pub commit: WatchCommit,
-    /// The changes to collections.
-    pub patches: Vec<Patch>,
-}
 
 #[derive(Serialize, Deserialize)]
 struct PatchWire<'a> {
@@ -172,8 +161,13 @@ impl Patch {
         text
     }
 
+    pub(super) fn to_json(&self, database: Database, base64: bool) -> Vec<u8> {
+        let edits: Vec<_> = self.edits.iter().map(|edit| edit.to_json(base64)).collect();
+        [self.begin_json(database), edits.join(&b','), b"]}".to_vec()].concat()
+    }
+
     #[inline]
-    fn from_json(text: &[u8]) -> Result<Patch, InvalidMessage> {
+    pub(super) fn from_json(text: &[u8]) -> Result<Patch, InvalidMessage> {
         let wire: PatchWire<'_> = decode_untracked(Format::Json, text)?;
         let key = unpair((wire.key, wire.key_b64)).and_then(|key| Key::new(key.into_owned()).ok());
         Ok(Patch {
@@ -184,43 +178,5 @@ impl Patch {
             expires_at_ms: wire.expires_at_ms,
             edits: wire.edits.into_iter().map(EditWire::into_edit).collect::<Option<_>>().ok_or_else(unknown_member)?,
         })
-    }
-}
-
-impl TypedCommit {
-    /// Decodes the data of a `commit` event.
-    #[inline]
-    pub fn from_json(text: &[u8]) -> Result<TypedCommit, InvalidMessage> {
-        #[derive(Deserialize)]
-        struct Unparsed<'a> {
-            revision: u64,
-            #[serde(borrow)]
-            events: Vec<&'a RawValue>,
-        }
-
-        let unparsed: Unparsed<'_> = decode_untracked(Format::Json, text)?;
-
-        let mut events = Vec::new();
-        let mut patches = Vec::new();
-        for text in unparsed.events.iter().map(|event| event.get().as_bytes()) {
-            match decode_untracked::<EventWire<'_>>(Format::Json, text)? {
-                event if event.op == PATCH => patches.push(Patch::from_json(text)?),
-                event => events.push(event.into_event()?),
-            }
-        }
-        Ok(TypedCommit { commit: WatchCommit { revision: Revision(unparsed.revision), events }, patches })
-    }
-
-    /// Encodes the commit as JSON, for a watch on `database`.
-    pub fn to_json(&self, database: Database) -> Vec<u8> {
-        let mut text = self.commit.encode_in(database, Format::Json, false);
-        text.truncate(text.len() - "]}".len());
-        for patch in &self.patches {
-            text.extend(text.ends_with(b"}").then_some(b','));
-            let edits: Vec<_> = patch.edits.iter().map(|edit| edit.to_json(false)).collect();
-            text.extend([patch.begin_json(database), edits.join(&b','), b"]}".to_vec()].concat());
-        }
-        text.extend_from_slice(b"]}");
-        text
     }
 }

@@ -1,11 +1,13 @@
 //! Response types for transactions, prefix deletes, TTL queries and increments. Their serialization is in
-//! `answer_wire`.
+//! `answer_wire` and `transaction_wire`.
 
-use kvd_types::{Command, Entry, Etag, ExpiryCondition, Key, Modify, Reply, Revision, Rule, Ttl};
+use kvd_types::{Answer, Command, Entry, Etag, ExpiryCondition, Item, Key, Modify, Reply, Revision, Rule, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{GetItem, SetItem};
 use super::field::RevisionDef;
+use super::{Format, Message as _};
+use crate::collections::MembersChanged;
 use crate::store::StoreContext;
 use crate::transaction::Mode;
 
@@ -64,7 +66,8 @@ pub struct IncrementAnswer<'a> {
 }
 
 /// The response to `/v1/txn`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct TransactionAnswer<'a> {
     /// The revision of the commit, or the revision that was read if the transaction wrote nothing.
     pub revision: Revision,
@@ -82,7 +85,8 @@ impl TransactionAnswer<'_> {
 }
 
 /// The result of one operation in a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub enum OpResult<'a> {
     /// The result of `get`.
     Got(GetItem<'a>),
@@ -113,6 +117,13 @@ pub enum OpResult<'a> {
         /// The remaining TTL in milliseconds, or `None` if the key does not expire.
         ttl_ms: Option<u64>,
     },
+    /// The result of a write to the members of a collection.
+    Members {
+        /// The key.
+        key: Key<'a>,
+        /// The counts and the values that the write returns.
+        changed: MembersChanged,
+    },
 }
 
 impl<'a> TtlAnswer<'a> {
@@ -126,6 +137,18 @@ impl<'a> IncrementAnswer<'a> {
     pub(crate) fn new(store: StoreContext, key: &'a Key<'_>, entry: &Entry) -> Option<IncrementAnswer<'a>> {
         let value = std::str::from_utf8(&entry.value).ok()?.parse().ok()?;
         Some(IncrementAnswer { key: key.borrow(), value, etag: store.etag(entry.revision) })
+    }
+}
+
+impl MembersChanged {
+    /// Decodes the answer of an operation in `member_writes`. The result has `etag` unless the operation has deleted the key.
+    pub(crate) fn of_answer(answer: &Answer, etag: Option<Etag>) -> Option<MembersChanged> {
+        let mut items = answer.items();
+        let Item::Integer(exists) = items.next()? else { return None };
+        let Item::Bytes(encoded) = items.next()? else { return None };
+
+        let etag = if exists == 1 { etag } else { None };
+        Some(MembersChanged { etag, ..MembersChanged::decode(Format::Cbor, encoded).ok()? })
     }
 }
 
@@ -163,6 +186,11 @@ impl<'a> OpResult<'a> {
                 }
                 _ => None,
             },
+            (command, Reply::Answered { revision, answer, changed }) => {
+                let etag = if changed { store.etag(revision) } else { None };
+                let changed = MembersChanged::of_answer(&answer, etag)?;
+                Some(OpResult::Members { key: command.single_key()?.borrow(), changed })
+            }
             _ => None,
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_client::{
     Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, Key, Kind, ListOptions,
-    ListValues, Member, MemberEdit, MemberOptions, TypedWatched, ValueType, WatchEvent, WatchOptions, Watched,
+    ListValues, Member, MemberEdit, MemberOptions, ValueType, WatchEvent, WatchOptions, Watched,
 };
 use kvd_testkit::{EventStream, Nodes, RawResponse, Server};
 use serde_json::{Value, json};
@@ -223,23 +223,15 @@ fn client_watches_report_patches(server: &Server) {
     client.set("{w}s", "text").unwrap();
     let options = WatchOptions { prefix: b"{w}".to_vec(), from: Some(created.revision) };
 
-    let events = client.watch(options.clone()).take(3).map(|watched| match watched.unwrap() {
+    let events = client.watch(options).take(3).map(|watched| match watched.unwrap() {
         Watched::Commit(commit) => commit.events,
         lagged => panic!("{lagged:?}"),
     });
     let events: Vec<_> = events.flatten().collect();
-    assert!(
-        matches!(events[..], [WatchEvent::Patched { .. }, WatchEvent::Patched { .. }, WatchEvent::Set { .. }]),
-        "{events:?}"
-    );
-    let key = Key::new(&b"{w}l"[..]).unwrap();
-    assert_eq!(events[0], WatchEvent::Patched { key, etag: created, value_type: ValueType::List });
-
-    let patches = client.watch_all_types(options).take(2).flat_map(|watched| match watched.unwrap() {
-        TypedWatched::Commit(commit) => commit.patches,
-        lagged => panic!("{lagged:?}"),
-    });
-    let [first, second] = <[_; 2]>::try_from(patches.collect::<Vec<_>>()).unwrap();
+    let [WatchEvent::Patched(first), WatchEvent::Patched(second), WatchEvent::Set { .. }] = &events[..] else {
+        panic!("{events:?}")
+    };
+    assert_eq!(first.key, Key::new(&b"{w}l"[..]).unwrap());
     assert_eq!((first.base, first.etag, first.edits.len()), (None, created, 5_001));
     assert_eq!(first.edits[4_999], MemberEdit::Insert { rank: 4_999, value: "value 4999".into() });
     assert_eq!((second.base, second.value_type), (Some(created.revision), ValueType::List));

@@ -1,9 +1,7 @@
 //! Tests the order and ranges of members, their increments, their short forms, the TTL of a new collection, and writes to members
 //! in `/v1/txn`. The checks run on a standalone server, on a cluster's follower and with partitions.
 
-use kvd_client::{
-    ChangeOptions, Condition, Member, MemberOptions, OpResult, Ttl, Txn, TypedResult, ValueType, blocking,
-};
+use kvd_client::{ChangeOptions, Condition, Member, MemberOptions, OpResult, Ttl, Txn, ValueType, blocking};
 use kvd_testkit::{Nodes, RawResponse, Server};
 use serde_json::{Value, json};
 
@@ -309,9 +307,12 @@ fn the_client_gets_the_results_of_a_transaction(server: &Server) {
         .otherwise()
         .remove_members("{t}scores", &[b"\xff"]);
 
-    let answer = client.transaction_all_types(&txn).unwrap();
-    let [TypedResult::Members(_, added), TypedResult::Key(OpResult::Incremented(_)), TypedResult::Members(key, scored)] =
-        &answer.results[..]
+    let answer = client.transaction(&txn).unwrap();
+    let [
+        OpResult::Members { changed: added, .. },
+        OpResult::Incremented(_),
+        OpResult::Members { key, changed: scored },
+    ] = &answer.results[..]
     else {
         panic!("{answer:?}")
     };
@@ -320,6 +321,6 @@ fn the_client_gets_the_results_of_a_transaction(server: &Server) {
     assert_eq!(scored.members, [Member::Scored { value: b"\xff"[..].into(), score: 1.5 }]);
 
     let answer = client.transaction(&txn).unwrap();
-    assert!(!answer.is_committed() && matches!(answer.results[..], [OpResult::Set(_)]), "{answer:?}");
+    assert!(!answer.is_committed() && matches!(answer.results[..], [OpResult::Members { .. }]), "{answer:?}");
     assert_eq!(client.members("{t}scores", &MemberOptions::default()).unwrap(), None);
 }

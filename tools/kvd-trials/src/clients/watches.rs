@@ -97,6 +97,7 @@ fn watch(context: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered
                 note_gap(&mut delivered);
                 continue;
             }
+            Ok(other) => return Err(format!("the watch reported {other:?}")),
             Err(error) if error.code() == Some("snapshot-too-old") => {
                 note_gap(&mut delivered);
                 watch = open();
@@ -114,7 +115,7 @@ fn watch(context: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered
             WatchEvent::Set { key, value, .. } => Some((text(key.as_bytes()), Some(text(value)))),
             WatchEvent::Removed { key, .. } => Some((text(key.as_bytes()), None)),
             // A clear comes from the previous round's cleanup and does not identify a partition. The watched keys are strings.
-            WatchEvent::Cleared | WatchEvent::Patched { .. } => None,
+            _ => None,
         });
         let events: Vec<Change> = events.collect();
         let Some((key, _)) = events.first() else { continue };
