@@ -53,11 +53,11 @@ impl Exit {
             }
             Error::Unreadable { .. } => Exit::BadFile,
             Error::OtherStore { .. } => Exit::Conflict,
-            Error::BadAnswer { .. } | Error::OldServer { .. } => Exit::Server,
             Error::Interrupted { .. } => Exit::Interrupted,
             // The usual exit code of a 404 would report a missing key.
             Error::Refused { .. } if error.code() == Some("no-such-route") => Exit::Usage,
             Error::Refused { status, .. } => Exit::of_status(*status),
+            _ => Exit::Server,
         }
     }
 

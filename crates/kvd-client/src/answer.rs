@@ -19,6 +19,7 @@ const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
 /// A stored value and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Value {
     /// The value's ETag, size, TTL and content type.
     pub meta: ItemMeta,
@@ -28,6 +29,7 @@ pub struct Value {
 
 /// The result of setting a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Written {
     /// The ETag of the new value. `None` inside a transaction, because the write has no revision until it commits.
     pub etag: Option<Etag>,
@@ -37,6 +39,7 @@ pub struct Written {
 
 /// The result of deleting a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Deleted {
     /// The revision of the delete or, if the key did not exist, the revision at which it was looked up.
     pub revision: Revision,

@@ -26,8 +26,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::select;
 use kvd_rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
-    ListAnswer, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
-    TransactionAnswer, TtlAnswer, WhoamiAnswer, WhoamiDetails,
+    ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
+    TransactionAnswer, TtlAnswer, WhoamiAnswer,
 };
 use kvd_rest::transaction::Mode;
 use kvd_types::{Delete, Revision, Set, UnknownDatabase};
@@ -311,19 +311,11 @@ impl Client {
 
     /// See [`crate::Client::export`].
     pub fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
-        Ok(self.download(self.read(self.client.export(options))?))
-    }
-
-    /// See [`crate::Client::export_with_libraries`].
-    pub fn export_with_libraries(&self, options: ExportOptions) -> Result<Exported, Error> {
-        Ok(self.download(self.read(self.client.export_with_libraries(options))?))
-    }
-
-    fn download(&self, exported: crate::Exported) -> Exported {
+        let exported = self.read(self.client.export(options))?;
         let revision = exported.revision();
         let other_databases = exported.other_databases().to_vec();
         let store = exported.store().map(str::to_owned);
-        Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() }
+        Ok(Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() })
     }
 
     /// See [`crate::Client::import`]. `file` is read as fast as the server accepts the data.
@@ -359,7 +351,7 @@ impl Client {
     }
 
     /// See [`crate::Client::page_after`].
-    pub fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<Listing, Error> {
+    pub fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<ListAnswer, Error> {
         self.read(self.client.page_after(options, after))
     }
 
@@ -475,11 +467,6 @@ impl Client {
     /// See [`crate::Client::whoami`].
     pub fn whoami(&self) -> Result<WhoamiAnswer, Error> {
         self.read(self.client.whoami())
-    }
-
-    /// See [`crate::Client::whoami_details`].
-    pub fn whoami_details(&self) -> Result<WhoamiDetails, Error> {
-        self.read(self.client.whoami_details())
     }
 
     /// See [`crate::Client::snapshot`].

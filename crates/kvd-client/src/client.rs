@@ -11,9 +11,8 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
 use kvd_rest::access::KVD_WRITER;
 use kvd_rest::body::{
-    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Listing, Message,
-    MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, WhoamiDetails,
-    decode_revisions,
+    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
+    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, decode_revisions,
 };
 use kvd_rest::database::Selection;
 use kvd_rest::reads::Reads;
@@ -196,12 +195,12 @@ impl Client {
         Pages { client: self.clone(), options, next: Next::First }
     }
 
-    /// Returns one page of the keys that follow `after` in byte order, with their types. The key `after` need not exist or
+    /// Returns one page of the keys that follow `after` in byte order. The key `after` need not exist or
     /// have the prefix. With a delimiter, a common prefix is listed only if it sorts after that key.
     ///
     /// The page is sorted regardless of [`ListOptions::sorted`]. To continue, pass its last key or common prefix to this method,
     /// or pass its cursor to [`page`](Client::page) with `sorted` set.
-    pub async fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<Listing, Error> {
+    pub async fn page_after(&self, options: &ListOptions, after: impl AsRef<[u8]>) -> Result<ListAnswer, Error> {
         self.call_merged(request::page_after(options, &named(&after)?)?).await
     }
 
@@ -274,11 +273,6 @@ impl Client {
 
     /// Returns this client's identity and permissions on the server.
     pub async fn whoami(&self) -> Result<WhoamiAnswer, Error> {
-        self.unscoped(request::report(Uri::from_static("/v1/whoami")), answer::document).await
-    }
-
-    /// Like [`whoami`](Self::whoami), but also returns the token's restrictions on clearing and on channels.
-    pub async fn whoami_details(&self) -> Result<WhoamiDetails, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/whoami")), answer::document).await
     }
 

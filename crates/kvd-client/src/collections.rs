@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 
 use http::Method;
-use kvd_rest::body::{ItemMeta, Listing, NoBatchForm, SetItem, encode_add, encode_increment, encode_remove};
+use kvd_rest::body::{ItemMeta, NoBatchForm, SetItem, encode_add, encode_increment, encode_remove};
 use kvd_rest::collections::{Amount, End, Member, MemberPage, MembersChanged, ValueType};
 use kvd_rest::query::push_key;
 use kvd_rest::ttl;
 use kvd_types::{Condition, Revision, Ttl};
 
 use crate::client::named;
-use crate::{Client, Error, ListOptions, answer, request, verbs};
+use crate::{Client, Error, answer, verbs};
 
 /// Selects a page of members. The default selects the first page of the current version.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -215,10 +215,5 @@ impl Client {
         let mut query = String::from(if replace { "replace=true&" } else { "" });
         push_key(&mut query, "to", named(&to)?.as_bytes());
         self.call(verbs::with_query(Method::POST, verb, &named(&from)?, &query), answer::document_if_found).await
-    }
-
-    /// Like [`page`](Client::page), but also returns the type of each key.
-    pub async fn page_with_types(&self, options: &ListOptions, cursor: Option<&str>) -> Result<Listing, Error> {
-        self.call_merged(request::page(options, cursor)?).await
     }
 }

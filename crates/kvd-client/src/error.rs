@@ -15,6 +15,7 @@ pub(crate) const TRANSIENT_CODES: [&str; 5] = ["loading", "closed", "no-leader",
 
 /// An error from a client call.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The server URL is invalid or unsafe to use.
     #[error("cannot use `{url}` as a kvd server address: {reason}")]

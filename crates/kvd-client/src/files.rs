@@ -26,6 +26,9 @@ pub struct ExportOptions {
     pub sorted: bool,
     /// The file format: one JSON line per key, or a CBOR sequence.
     pub format: Format,
+    /// Whether the file also has the store's function libraries, which [`Client::import`] loads. The client must then come from
+    /// [`Client::all_databases`].
+    pub libraries: bool,
 }
 
 /// An export in progress. See [`Client::export`].
@@ -57,18 +60,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
-        self.open_export(options, false).await
-    }
-
-    /// Like [`export`](Client::export), but the file also has the store's function libraries, which [`import`](Client::import)
-    /// loads. The client must come from [`all_databases`](Client::all_databases).
-    pub async fn export_with_libraries(&self, options: ExportOptions) -> Result<Exported, Error> {
-        self.open_export(options, true).await
-    }
-
-    async fn open_export(&self, options: ExportOptions, with_libraries: bool) -> Result<Exported, Error> {
-        let ExportOptions { prefix, sorted, format } = options;
-        let libraries = with_libraries.then(Arc::default);
+        let ExportOptions { prefix, sorted, format, libraries } = options;
+        let libraries = libraries.then(Arc::default);
         let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format, libraries };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
 

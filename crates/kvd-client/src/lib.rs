@@ -106,6 +106,10 @@
 //! - The commit of an interactive transaction is resent if the response is lost, because the server remembers the
 //!   result.
 //!
+//! # Future additions
+//! Later versions can add variants and fields to the types that are `#[non_exhaustive]`. They can also add options, so end the
+//! literal of an options struct with `..Default::default()`.
+//!
 //! # Streams
 //!
 //! [`watch`](Client::watch), [`changes`](Client::changes) and [`subscribe`](Client::subscribe) reconnect in the same way. If
@@ -127,7 +131,6 @@ mod builder;
 mod changes;
 mod client;
 mod collections;
-mod command;
 mod connector;
 mod cursor;
 mod database;
@@ -166,19 +169,18 @@ pub use bytes::Bytes;
 pub use changes::Changes;
 pub use client::{Client, Pages};
 pub use collections::{ChangeOptions, MemberOptions};
-pub use command::{Command, Transaction};
 pub use error::{Cause, Error};
 pub use files::{ExportOptions, Exported};
 pub use http::StatusCode;
 pub use initial::{InitialKey, InitialValue};
 pub use kvd_rest::activity::{PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry};
 pub use kvd_rest::body::{
-    BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
-    Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
-    InvalidMessage, ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer,
-    MultiSetAnswer, NoBatchForm, OpResult, OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer,
-    Restrictions, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WatchStats,
-    WhoamiAnswer, WhoamiDetails,
+    BackupStats, BeginAnswer, ClientMemoryStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats,
+    DeletePrefixAnswer, DurabilityStats, Format, Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer,
+    ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits, InvalidMessage, ItemMeta, ListAnswer, ListItem,
+    MemoryHolder, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, NoBatchForm, OpResult,
+    OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
+    TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WatchStats, WhoamiAnswer,
 };
 pub use kvd_rest::clients::{ClientEntry, ClientsAnswer};
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
@@ -190,9 +192,8 @@ pub use kvd_rest::redis::{Delivery, RedisReply};
 pub use kvd_rest::transaction::Mode;
 pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{
-    Check, Condition, ContentType, Cursor, Database, Databases, Delete, Epoch, Etag, ExpiryCondition, HistoryItem,
-    InvalidContentType, Key, KeyTooLong, Kind, List, ListSorted, ListValues, Modify, OnFailure, Reason, Revision,
-    Rollback, Rule, Set, Transfer, Ttl, UnknownDatabase,
+    Command, Condition, ContentType, Database, Delete, Epoch, Etag, ExpiryCondition, HistoryItem, InvalidContentType,
+    Key, KeyTooLong, Kind, ListValues, Modify, Reason, Revision, Rule, Set, Ttl, UnknownDatabase,
 };
 pub use position::Position;
 pub use queue::PopOptions;

@@ -129,9 +129,10 @@ impl Txn {
         self.write_members(key, MemberWrite::Increment { value_type, name: name.as_ref().to_vec(), by: by.into() })
     }
 
-    /// Adds an arbitrary single-key operation: a get, set, delete or modify.
-    pub fn op(self, command: crate::Command<'static>) -> Self {
-        self.push(Step::Key(command.into_internal()))
+    /// Adds an arbitrary single-key operation: a get, set, delete or modify. With any other command, the transaction fails
+    /// with [`Error::NotExpressible`].
+    pub fn op(self, command: Command<'static>) -> Self {
+        self.push(Step::Key(command))
     }
 
     fn push(mut self, step: Step<'static>) -> Self {

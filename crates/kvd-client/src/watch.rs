@@ -84,7 +84,9 @@ impl Client {
         // watch on. The watch also notices if the store is replaced in between.
         let options = WatchOptions { prefix: prefix.clone(), from: None };
         let mut watch = Watch::open(self, options).await?;
-        let exported = self.export(ExportOptions { prefix, sorted: false, format: Format::Json }).await?;
+        let exported = self
+            .export(ExportOptions { prefix, sorted: false, format: Format::Json, ..ExportOptions::default() })
+            .await?;
 
         watch.stream.source.advance(Some(exported.position().to_string()));
         watch.stream.connect().await?;

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 
 use kvd_types::{Database, Grant, Revision};
 
-use super::body::{Restrictions, WhoamiAnswer, WhoamiDetails};
+use super::body::{Restrictions, WhoamiAnswer};
 use super::problem::Problem;
 use super::response::{Response, ResponseBuilder};
 
@@ -93,8 +93,21 @@ impl ResponseBuilder {
         let admin = grant.is_admin;
         let databases = grant.databases.map(|databases| databases.iter().map(Database::number).collect());
 
-        let whoami = WhoamiAnswer { name, read, read_b64, write, write_b64, databases, admin, expires_at_ms };
-        self.message(revision, &WhoamiDetails { whoami, restrictions })
+        let Restrictions { no_clear, publish, subscribe } = restrictions;
+        let whoami = WhoamiAnswer {
+            name,
+            read,
+            read_b64,
+            write,
+            write_b64,
+            databases,
+            admin,
+            expires_at_ms,
+            no_clear,
+            publish,
+            subscribe,
+        };
+        self.message(revision, &whoami)
     }
 }
 

@@ -12,9 +12,9 @@ use kvd_types::{Command, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule
 
 use self::value::written_value;
 use super::body::{
-    AddedStats, BackupStats, BeginAnswer, ClientMemoryStats, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer,
-    ImportAnswer, IncrementAnswer, InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, OpResult,
-    ReloadAnswer, ServerStats, SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, encode_entries,
+    BackupStats, BeginAnswer, ClientMemoryStats, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer,
+    IncrementAnswer, InfoAnswer, ListAnswer, Message, MultiDeleteAnswer, MultiSetAnswer, OpResult, ReloadAnswer,
+    SetItem, StatsAnswer, TransactionAnswer, TtlAnswer, encode_entries,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -134,7 +134,7 @@ impl ResponseBuilder {
                 Ok(self.message(revision, &answer))
             }
             (Reply::Page(page), Command::List(list)) => {
-                Ok(self.message(page.revision, &Listing::new(store, list.values, page)))
+                Ok(self.message(page.revision, &ListAnswer::new(store, list.values, page)))
             }
             (Reply::History { revision, versions }, _) if versions.is_empty() => Err(Problem::no_history(revision)),
             (Reply::History { revision, versions }, Command::History { key }) => {
@@ -149,7 +149,7 @@ impl ResponseBuilder {
             }
             (Reply::SortedPage(page), Command::ListSorted(list)) => {
                 let revision = page.revision;
-                let answer = Listing::sorted(store, list.values, list.delimiter.is_some(), page);
+                let answer = ListAnswer::sorted(store, list.values, list.delimiter.is_some(), page);
                 Ok(self.message(revision, &answer))
             }
             (Reply::Transaction { revision, failed_checks, replies }, Command::Transaction(transaction)) => {
@@ -236,7 +236,7 @@ impl ResponseBuilder {
         backup: Option<BackupStats>,
         client_memory: ClientMemoryStats,
     ) -> Response {
-        self.message(Revision(stats.revision), &ServerStats { stats, added: AddedStats { backup, client_memory } })
+        self.stats(&StatsAnswer { backup, client_memory: Some(client_memory), ..stats })
     }
 
     pub fn tokens(&self, toml: String) -> Response {

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Response;
-use kvd_rest::body::{
-    DurabilityStats, Format, Found, GetItem, InfoAnswer, InfoLimits, ItemMeta, MemoryStats, Message, OperationStats,
-    StatsAnswer,
-};
+use kvd_rest::body::{Format, Found, GetItem, InfoAnswer, InfoLimits, ItemMeta, Message, StatsAnswer};
 use kvd_rest::request::{Request, RequestKind};
 use kvd_rest::response::{ResponseBuilder, StoreContext};
 use kvd_types::{Command, ContentType, Entry, Limits, Reply, Revision};
@@ -270,20 +267,23 @@ fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
 }
 
 fn stats() -> StatsAnswer {
-    StatsAnswer {
-        keys: 3,
-        expires: 1,
-        value_bytes: 9,
-        key_bytes: 12,
-        ops: OperationStats { get: 7, set: 3, delete: 1, total: 11 },
-        hits: 5,
-        misses: 2,
-        uptime_s: 60,
-        revision: 57,
-        memory: MemoryStats { used: 4096, rss: Some(8192), ..MemoryStats::default() },
-        durability: DurabilityStats { policy: "in-memory".into(), ..DurabilityStats::default() },
-        ..StatsAnswer::default()
-    }
+    let mut stats = StatsAnswer::default();
+    stats.keys = 3;
+    stats.expires = 1;
+    stats.value_bytes = 9;
+    stats.key_bytes = 12;
+    stats.ops.get = 7;
+    stats.ops.set = 3;
+    stats.ops.delete = 1;
+    stats.ops.total = 11;
+    stats.hits = 5;
+    stats.misses = 2;
+    stats.uptime_s = 60;
+    stats.revision = 57;
+    stats.memory.used = 4096;
+    stats.memory.rss = Some(8192);
+    stats.durability.policy = "in-memory".into();
+    stats
 }
 
 fn info() -> InfoAnswer {
@@ -305,16 +305,16 @@ fn info() -> InfoAnswer {
         keep_alive_timeout: Duration::from_secs(10),
     };
 
-    InfoAnswer {
-        version: "0.1.0".into(),
-        api: 1,
-        epoch: EPOCH.to_string(),
-        revision: 57,
-        limits: InfoLimits::from(&limits),
-        default_ttl_ms: Some(16),
-        features: vec!["cbor".into()],
-        uptime_s: 60,
-    }
+    let mut info = InfoAnswer::default();
+    info.version = "0.1.0".into();
+    info.api = 1;
+    info.epoch = EPOCH.to_string();
+    info.revision = 57;
+    info.limits = InfoLimits::from(&limits);
+    info.default_ttl_ms = Some(16);
+    info.features = vec!["cbor".into()];
+    info.uptime_s = 60;
+    info
 }
 
 #[test]

@@ -486,9 +486,10 @@ fn stats_schema_matches_the_response() {
         }
     }
 
-    let stats = StatsAnswer { databases: [(1, Default::default())].into(), ..StatsAnswer::default() };
-    let mut stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
-    stats["backup"] = json!(BackupStats { interval_s: 1, last_success_s: None, failures: 0 });
-    stats["client_memory"] = json!(ClientMemoryStats::default());
+    let mut stats = StatsAnswer::default();
+    stats.databases.insert(1, Default::default());
+    stats.backup = Some(BackupStats::default());
+    stats.client_memory = Some(ClientMemoryStats::default());
+    let stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
     compare(&document()["components"]["schemas"]["Stats"], &stats, "stats");
 }

@@ -80,19 +80,14 @@ proptest! {
         let encoded = set.encode(format, base64);
         prop_assert_eq!(MultiSetAnswer::decode(format, &encoded), Ok(set));
 
-        let list = ListAnswer {
-            revision,
-            items: items.iter().map(|(key, entry)| ListItem {
-                key: key.clone(),
-                meta: entry.as_ref().map(meta),
-                value: entry.as_ref().map(|entry| entry.value.clone()),
-            }).collect(),
-            prefixes: prefixes.map(|mut prefixes| {
-                prefixes.sort();
-                prefixes
-            }),
-            cursor,
-        };
+        let listed = items.iter().map(|(key, entry)| {
+            ListItem::new(key.clone(), entry.as_ref().map(meta), entry.as_ref().map(|entry| entry.value.clone()))
+        });
+        let prefixes = prefixes.map(|mut prefixes| {
+            prefixes.sort();
+            prefixes
+        });
+        let list = ListAnswer::from_items(revision, listed, prefixes, cursor);
         let encoded = list.encode(format, base64);
         prop_assert_eq!(ListAnswer::decode(format, &encoded), Ok(list));
 

@@ -54,7 +54,8 @@ pub(crate) async fn take_samples(server: &ServerState, backend: &Backend) -> Inf
     let mut ticks = every(INTERVAL);
     loop {
         ticks.tick().await;
-        let stats = StatsAnswer { connections: server.connections_open() as u64, ..backend.local_stats() };
+        let mut stats = backend.local_stats();
+        stats.connections = server.connections_open() as u64;
         server.activity.end_interval(&stats);
     }
 }
@@ -95,22 +96,22 @@ pub(crate) fn info(server: &ServerState, backend: &Backend) -> InfoAnswer {
     let optional =
         [(store.history_versions > 0).then_some("history"), backend.is_partitioned().then_some("partitions")];
 
-    InfoAnswer {
-        version: env!("CARGO_PKG_VERSION").into(),
-        api: 1,
-        epoch: store.epoch.to_string(),
-        revision: store.revision,
-        limits: InfoLimits {
-            inbound_bytes_max: server.request_bytes_max() as u64,
-            history_versions: store.history_versions as u64,
-            memory_bytes_max: store.memory_bytes_max,
-            memory_policy: store.memory_bytes_max.map(|_| policy_name(store.memory_policy).into()),
-            ..InfoLimits::from(&server.config.limits)
-        },
-        default_ttl_ms: server.config.default_ttl_ms,
-        features: always.into_iter().chain(optional.into_iter().flatten()).map(Cow::Borrowed).collect(),
-        uptime_s: server.started.elapsed().as_secs(),
-    }
+    let mut limits = InfoLimits::from(&server.config.limits);
+    limits.inbound_bytes_max = server.request_bytes_max() as u64;
+    limits.history_versions = store.history_versions as u64;
+    limits.memory_bytes_max = store.memory_bytes_max;
+    limits.memory_policy = store.memory_bytes_max.map(|_| policy_name(store.memory_policy).into());
+
+    let mut info = InfoAnswer::default();
+    info.version = env!("CARGO_PKG_VERSION").into();
+    info.api = 1;
+    info.epoch = store.epoch.to_string();
+    info.revision = store.revision;
+    info.limits = limits;
+    info.default_ttl_ms = server.config.default_ttl_ms;
+    info.features = always.into_iter().chain(optional.into_iter().flatten()).map(Cow::Borrowed).collect();
+    info.uptime_s = server.started.elapsed().as_secs();
+    info
 }
 
 /// Returns the policy's name in the configuration file.

@@ -3,7 +3,8 @@
 use std::io::{self, Write};
 
 use bytesize::ByteSize;
-use kvd_client::{Key, ListItem, Listing, ValueType};
+use kvd_client::{Key, ListAnswer, ListItem, ValueType};
+use kvd_rest::body::{Format, Message as _};
 
 use super::{heading, key_with, table};
 use crate::escape::{escape, escape_key};
@@ -12,28 +13,32 @@ use crate::exit::Failure;
 /// An entry of a listing: a key, or a prefix that groups keys like a folder.
 #[derive(Debug)]
 pub(crate) enum Listed {
-    /// A key, with its type if it holds a collection.
-    Key(ListItem, Option<ValueType>),
+    Key(ListItem),
     Folder(Key<'static>),
 }
 
 impl Listed {
     pub(crate) fn name(&self) -> &[u8] {
         match self {
-            Listed::Key(item, _) => item.key.as_bytes(),
+            Listed::Key(item) => item.key.as_bytes(),
             Listed::Folder(prefix) => prefix.as_bytes(),
         }
     }
 
     /// Returns the type of a collection between two strings, or an empty string for anything else.
     fn type_between(&self, before: &str, after: &str) -> String {
-        if let Listed::Key(_, Some(value_type)) = self { format!("{before}{value_type}{after}") } else { String::new() }
+        match self {
+            Listed::Key(ListItem { value_type: Some(value_type), .. }) if *value_type != ValueType::String => {
+                format!("{before}{value_type}{after}")
+            }
+            _ => String::new(),
+        }
     }
 
     /// Returns the size and revision of a key, or `None` for a folder.
     fn size_and_revision(&self) -> Option<(u64, u64)> {
         match self {
-            Listed::Key(item, _) => {
+            Listed::Key(item) => {
                 Some(item.meta.as_ref().map_or((0, 0), |meta| (meta.size, meta.etag.map_or(0, |etag| etag.revision.0))))
             }
             Listed::Folder(_) => None,
@@ -42,11 +47,8 @@ impl Listed {
 }
 
 /// Returns the entries of a page. If the page has folders, merges them with the keys in byte order.
-pub(crate) fn in_order(Listing { page, types, .. }: Listing) -> Vec<Listed> {
-    let listed = |(item, value_type): (_, Option<_>)| {
-        Listed::Key(item, value_type.filter(|value_type| *value_type != ValueType::String))
-    };
-    let keys = page.items.into_iter().zip(types).map(listed);
+pub(crate) fn in_order(page: ListAnswer) -> Vec<Listed> {
+    let keys = page.items.into_iter().map(Listed::Key);
     match page.prefixes {
         None => keys.collect(),
         Some(prefixes) => {
@@ -75,7 +77,7 @@ pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
 /// Encodes a key as a REST list item, and a folder as its prefix with `"folder": true`.
 pub(crate) fn key_json(listed: &Listed) -> io::Result<Vec<u8>> {
     match listed {
-        Listed::Key(item, value_type) => Ok(item.to_json(*value_type)),
+        Listed::Key(item) => Ok(item.encode(Format::Json, false)),
         Listed::Folder(prefix) => key_with(prefix, "folder", true.into()),
     }
 }
@@ -157,12 +159,12 @@ mod tests {
     fn item(name: &'static str, size: u64, revision: u64) -> ListItem {
         let etag = Etag { epoch: Epoch(1), revision: Revision(revision) };
         let meta = Some(ItemMeta { etag: Some(etag), size, ttl_ms: None, content_type: None });
-        ListItem { key: key(name), meta, value: None }
+        ListItem::new(key(name), meta, None)
     }
 
     #[test]
     fn listing_has_one_line_per_key_in_every_format() {
-        let items = [item("a\nb", 0, 1), item("dir/file", 1536, 123_456)].map(|item| Listed::Key(item, None));
+        let items = [item("a\nb", 0, 1), item("dir/file", 1536, 123_456)].map(Listed::Key);
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| items.iter().try_for_each(|item| write(out, item)))
         };
@@ -172,7 +174,7 @@ mod tests {
         assert_eq!(each(key_tsv), "a\\nb\t0\t1\ndir/file\t1536\t123456\n");
         assert_eq!(each(key_columns), "       0 B           1  a\\nb\n   1.5 KiB      123456  dir/file\n");
 
-        let marked = Listed::Key(item("\u{feff}a", 0, 1), None);
+        let marked = Listed::Key(item("\u{feff}a", 0, 1));
         assert_eq!(shown(|out| key_line(out, &marked)), "\\xef\\xbb\\xbfa\n");
         assert_eq!(shown(|out| key_raw(out, &marked)), "\\xef\\xbb\\xbfa\n");
         assert_eq!(shown(|out| key_heading(out, false)), "      size    revision  key\n");
@@ -180,8 +182,8 @@ mod tests {
 
     #[test]
     fn folders_are_sorted_among_keys() {
-        let items = [(item("a", 1, 1), None), (item("c", 3, 3), Some(ValueType::String))];
-        let page = Listing::from_items(Revision(9), items, Some(vec![key("b/"), key("d/")]), None);
+        let items = [item("a", 1, 1), item("c", 3, 3)];
+        let page = ListAnswer::from_items(Revision(9), items, Some(vec![key("b/"), key("d/")]), None);
         let listed = in_order(page);
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| listed.iter().try_for_each(|listed| write(out, listed)))
@@ -199,7 +201,7 @@ mod tests {
     #[test]
     fn null_output_rejects_keys_with_nul_bytes() {
         let mut out = Vec::new();
-        key_null(&mut out, &Listed::Key(item("a\nb", 0, 1), None)).unwrap();
+        key_null(&mut out, &Listed::Key(item("a\nb", 0, 1))).unwrap();
         let failure = key_null(&mut out, &Listed::Folder(key("a\0b"))).unwrap_err();
         assert_eq!(out, b"a\nb\0");
         assert!(failure.error.unwrap().to_string().contains(r"`a\x00b`"));

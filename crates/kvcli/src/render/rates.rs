@@ -92,7 +92,9 @@ mod tests {
     use crate::render::shown;
 
     fn stats(gets: u64, hits: u64) -> StatsAnswer {
-        let mut stats = StatsAnswer { keys: 3, hits, ..StatsAnswer::default() };
+        let mut stats = StatsAnswer::default();
+        stats.keys = 3;
+        stats.hits = hits;
         stats.ops.get = gets;
         stats
     }

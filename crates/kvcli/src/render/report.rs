@@ -284,7 +284,9 @@ mod tests {
 
     #[test]
     fn stats_report_shows_keys_bytes_and_operations() {
-        let answer = StatsAnswer { keys: 3, value_bytes: 9, ..StatsAnswer::default() };
+        let mut answer = StatsAnswer::default();
+        answer.keys = 3;
+        answer.value_bytes = 9;
         let text = shown(|out| groups(out, false, &stats(&answer)));
         for line in ["  keys                  3\n", "  size of all values    9 B\n", "  get                   0\n"] {
             assert!(text.contains(line), "{text}");

@@ -151,7 +151,12 @@ fn print(output: &mut Output, old: Option<Item>, new: Option<Item>) -> io::Resul
 }
 
 fn of_prefix(client: &Client, prefix: &[u8]) -> Result<Items<'static>, Failure> {
-    let export = client.export(ExportOptions { prefix: prefix.to_vec(), sorted: true, format: Format::Json })?;
+    let export = client.export(ExportOptions {
+        prefix: prefix.to_vec(),
+        sorted: true,
+        format: Format::Json,
+        ..ExportOptions::default()
+    })?;
     let mut lines = KeyLines::new(BufReader::new(Download::new(export)));
     let prefix_bytes = prefix.len();
 

@@ -120,7 +120,7 @@ pub(super) fn edit(
 /// Builds the conditional write, which keeps the content type and the expiry.
 fn replacement(key: Key<'_>, text: Vec<u8>, before: Option<Value>) -> Set<'_> {
     let set = Set::new(key, text);
-    let Some(Value { meta, bytes }) = before else { return Set { condition: Condition::Absent, ..set } };
+    let Some(Value { meta, bytes, .. }) = before else { return Set { condition: Condition::Absent, ..set } };
     Set {
         condition: meta.etag.map_or(Condition::Value(bytes), |etag| Condition::AnyOf(vec![etag])),
         ttl: if meta.ttl_ms.is_some() { Ttl::Keep } else { Ttl::None },

@@ -51,7 +51,12 @@ pub(super) fn export(
     prefix: &[u8],
     arguments: &Export,
 ) -> Result<Exit, Failure> {
-    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
+    let options = ExportOptions {
+        prefix: prefix.to_vec(),
+        sorted: !arguments.unsorted,
+        format: Format::Cbor,
+        ..ExportOptions::default()
+    };
     let pieces = connection.export(options).map_err(export_refused)?;
     let omits_databases = connection.selection.is_none() && prefix.is_empty() && !pieces.other_databases().is_empty();
     if omits_databases || connection.selection == Some(Selection::All) {

@@ -59,9 +59,13 @@ pub(super) fn export(
         spinner()
     };
 
-    let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format };
-    let pieces = if libraries.is_empty() { client.export(options) } else { client.export_with_libraries(options) };
-    let pieces = pieces.map_err(export_refused)?;
+    let options = ExportOptions {
+        prefix: prefix.to_vec(),
+        sorted: !arguments.unsorted,
+        format,
+        libraries: !libraries.is_empty(),
+    };
+    let pieces = client.export(options).map_err(export_refused)?;
     let revision = pieces.revision();
 
     let is_counted_in_lines = progress.length().is_some();

@@ -65,7 +65,7 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     if let Some(secret) = &secret {
         builder = builder.token(secret);
     }
-    let whoami = Client::new(builder.build()?)?.whoami_details()?;
+    let whoami = Client::new(builder.build()?)?.whoami()?;
 
     // Copy the certificate files next to the profile, because the originals may be temporary.
     let mut warnings = Vec::new();

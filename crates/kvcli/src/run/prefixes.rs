@@ -95,7 +95,12 @@ pub(super) fn copy(
     };
     let mut file = tempfile::tempfile().context("cannot create a temporary file").map_err(temporary)?;
     let reading = if output.shows_progress() { files::spinner() } else { ProgressBar::hidden() };
-    for piece in client.export(ExportOptions { prefix: from.to_vec(), sorted: false, format: Format::Json })? {
+    for piece in client.export(ExportOptions {
+        prefix: from.to_vec(),
+        sorted: false,
+        format: Format::Json,
+        ..ExportOptions::default()
+    })? {
         let piece = piece.map_err(files::export_interrupted)?;
         file.write_all(&piece).context("cannot write a temporary file").map_err(temporary)?;
         reading.inc(piece.len() as u64);

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use kvd_client::{
-    Found, GetItem, Key, ListItem, ListOptions, ListValues, Listing, MultiGetAnswer, Revision, ValueType,
+    Found, GetItem, Key, ListAnswer, ListItem, ListOptions, ListValues, MultiGetAnswer, Revision, ValueType,
 };
 use kvd_rest::body::{Format, Message};
 use kvd_types::LIST_ITEMS_MAX;
@@ -59,11 +59,11 @@ pub(super) fn get_prefix(
     let mut count = 0;
     let mut collections = 0;
 
-    for listing in client.pages_with_types(options) {
-        let Listing { page, types, .. } = listing?;
+    for page in client.pages(options) {
+        let page = page?;
         first_revision.get_or_insert(page.revision);
         count += page.items.len();
-        for (ListItem { key, meta, value }, value_type) in page.items.into_iter().zip(types) {
+        for ListItem { key, meta, value, value_type, .. } in page.items {
             if value_type.is_some_and(|value_type| value_type != ValueType::String) {
                 collections += 1;
                 continue;
@@ -204,7 +204,7 @@ pub(super) fn list(
     let mut has_more = false;
     for listing in pages {
         let listing = listing?;
-        has_more = listing.page.cursor.is_some();
+        has_more = listing.cursor.is_some();
         for entry in render::in_order(listing) {
             match output.view {
                 _ if null => render::key_null(out, &entry)?,
@@ -232,7 +232,7 @@ pub(super) fn list(
 }
 
 /// Returns the pages of a range. The last page has a cursor if the range's limit has left out keys.
-fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<Listing, kvd_client::Error>> {
+fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<ListAnswer, kvd_client::Error>> {
     let ListRange { mut options, mut after, limit, .. } = range;
     let mut remaining = limit.unwrap_or(u64::MAX);
     let mut next = Some(None::<String>);
@@ -242,10 +242,10 @@ fn pages(client: &Connection, range: ListRange) -> impl Iterator<Item = Result<L
         options.limit = Some(remaining.min(LIST_ITEMS_MAX as u64) as usize);
         let listing = match after.take() {
             Some(after) => client.page_after(&options, after),
-            None => client.page_with_types(&options, cursor.as_deref()),
+            None => client.page(&options, cursor.as_deref()),
         };
 
-        if let Ok(Listing { page, .. }) = &listing {
+        if let Ok(page) = &listing {
             let count = page.items.len() + page.prefixes.as_ref().map_or(0, Vec::len);
             remaining = remaining.saturating_sub(count as u64);
             next = page.cursor.clone().map(Some);
@@ -265,7 +265,7 @@ fn report_empty_listing(output: &mut Output, prefix: &[u8]) -> Result<Exit, Fail
 /// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest, and the cursor of
 /// the last page.
 fn list_as_one_document(
-    mut pages: impl Iterator<Item = Result<Listing, kvd_client::Error>>,
+    mut pages: impl Iterator<Item = Result<ListAnswer, kvd_client::Error>>,
     output: &mut Output,
     prefix: &[u8],
 ) -> Result<Exit, Failure> {
@@ -273,17 +273,16 @@ fn list_as_one_document(
         return Ok(Exit::Ok);
     };
     for page in pages {
-        let Listing { page, types, .. } = page?;
-        answer.page.cursor = page.cursor;
-        answer.types.extend(types);
-        answer.page.items.extend(page.items);
+        let page = page?;
+        answer.cursor = page.cursor;
+        answer.items.extend(page.items);
         if let Some(prefixes) = page.prefixes {
-            answer.page.prefixes.get_or_insert_default().extend(prefixes);
+            answer.prefixes.get_or_insert_default().extend(prefixes);
         }
     }
 
     output.json(&answer.encode(Format::Json, false))?;
 
-    let is_empty = answer.page.items.is_empty() && answer.page.prefixes.as_ref().is_none_or(Vec::is_empty);
+    let is_empty = answer.items.is_empty() && answer.prefixes.as_ref().is_none_or(Vec::is_empty);
     if is_empty { report_empty_listing(output, prefix) } else { Ok(Exit::Ok) }
 }

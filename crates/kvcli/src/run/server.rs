@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::{Error, StatsAnswer, WhoamiAnswer, WhoamiDetails};
+use kvd_client::{Error, StatsAnswer, WhoamiAnswer};
 use kvd_rest::body::{Format, Message};
 
 use super::{Connection, print_document};
@@ -117,7 +117,7 @@ pub(super) fn change_member(
 }
 
 pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
-    let whoami = client.whoami_details()?;
+    let whoami = client.whoami()?;
     if output.view.is_human_readable() {
         writeln!(output.out, "{}", whoami_line(&whoami))?;
         return Ok(Exit::Ok);
@@ -126,13 +126,13 @@ pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, F
 }
 
 /// Describes the user's identity and permissions in one line.
-pub(super) fn whoami_line(details: &WhoamiDetails) -> String {
+pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
     let keys = |prefixes: &[String]| {
         let keys = prefixes.iter().map(|prefix| if prefix.is_empty() { "every key" } else { prefix }.to_owned());
         keys.collect::<Vec<_>>().join(", ")
     };
 
-    let WhoamiAnswer { name, read, write, admin, databases, .. } = &details.whoami;
+    let WhoamiAnswer { name, read, write, admin, databases, .. } = whoami;
     let name = name.as_deref().unwrap_or("anonymous (the server requires no token)");
     let mut line = match (admin, read.is_empty(), write.is_empty()) {
         (true, _, _) => format!("you are {name}, with full access"),
@@ -147,11 +147,10 @@ pub(super) fn whoami_line(details: &WhoamiDetails) -> String {
         line += &format!(", only in database {}", numbers.join(" or "));
     }
 
-    let restrictions = &details.restrictions;
-    if restrictions.no_clear {
+    if whoami.no_clear {
         line += "; you may not clear a database or delete by prefix";
     }
-    for (verb, patterns) in [("publish", &restrictions.publish), ("subscribe", &restrictions.subscribe)] {
+    for (verb, patterns) in [("publish", &whoami.publish), ("subscribe", &whoami.subscribe)] {
         match patterns.as_deref() {
             Some([]) => line += &format!("; you may not {verb}"),
             Some(patterns) => line += &format!("; you may {verb} to {}", patterns.join(", ")),

@@ -282,10 +282,9 @@ mod tests {
             sizes in prop::collection::btree_map("p[ab:/]{0,4}", 0..100u64, 0..40),
             bytes_max in 0..1_000usize,
         ) {
-            let item = |(key, size): (&String, &u64)| ListItem {
-                key: Key::new(key.clone().into_bytes()).unwrap(),
-                meta: Some(ItemMeta { etag: None, size: *size, ttl_ms: None, content_type: None }),
-                value: None,
+            let item = |(key, size): (&String, &u64)| {
+                let meta = ItemMeta { etag: None, size: *size, ttl_ms: None, content_type: None };
+                ListItem::new(Key::new(key.clone().into_bytes()).unwrap(), Some(meta), None)
             };
             let pages = |sorted: bool| {
                 let mut items: Vec<_> = sizes.iter().map(item).collect();

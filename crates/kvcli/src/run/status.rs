@@ -112,7 +112,7 @@ impl Status {
 
 /// Formats one line with a member's role and replication lag.
 fn member_line(member: &ClusterMember, serving_member: Option<u64>, alarms: &[HealthAlarm]) -> String {
-    let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
+    let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms, .. } = member;
     let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
     let state = match (&**role, behind, heard_ms) {
         ("leader", ..) => "leading".to_owned(),
@@ -144,16 +144,19 @@ mod tests {
 
     /// Builds the status of a leader and one follower that lags by `behind` entries.
     fn two_members(behind: u64, alarms: Vec<HealthAlarm>) -> Status {
-        let member = |id, role: &'static str, behind| ClusterMember {
-            id,
-            address: format!("10.0.0.{id}:7490"),
-            role: role.into(),
-            behind: Some(behind),
-            heard_ms: Some(10),
-            clock_ahead_ms: None,
+        let member = |id, role: &'static str, behind| {
+            let mut member = ClusterMember::default();
+            member.id = id;
+            member.address = format!("10.0.0.{id}:7490");
+            member.role = role.into();
+            member.behind = Some(behind);
+            member.heard_ms = Some(10);
+            member
         };
-        let members = vec![member(1, "leader", 0), member(2, "follower", behind)];
-        let cluster = ClusterAnswer { member: Some(1), members, term: 1 };
+
+        let mut cluster = ClusterAnswer::default();
+        cluster.member = Some(1);
+        cluster.members = vec![member(1, "leader", 0), member(2, "follower", behind)];
         Status { cluster, partitions: None, health: HealthAnswer::new(2, 0, alarms) }
     }
 

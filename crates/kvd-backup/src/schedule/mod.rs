@@ -121,7 +121,8 @@ pub struct Schedule {
 
 impl Schedule {
     pub fn new(location: PathBuf, interval: Duration, keep: usize) -> Arc<Schedule> {
-        let stats = BackupStats { interval_s: interval.as_secs(), last_success_s: None, failures: 0 };
+        let mut stats = BackupStats::default();
+        stats.interval_s = interval.as_secs();
         Arc::new(Schedule {
             location,
             interval,

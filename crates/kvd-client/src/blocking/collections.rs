@@ -1,10 +1,7 @@
 //! The blocking methods for collections and for keys of any type.
 
 use super::Client;
-use crate::{
-    Amount, ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
-    ValueType,
-};
+use crate::{Amount, ChangeOptions, Error, Member, MemberOptions, MemberPage, MembersChanged, SetItem, ValueType};
 
 impl Client {
     /// See [`crate::Client::members`].
@@ -73,20 +70,5 @@ impl Client {
         replace: bool,
     ) -> Result<Option<SetItem<'static>>, Error> {
         self.write(self.client.rename(from, to, replace))
-    }
-
-    /// See [`crate::Client::page_with_types`].
-    pub fn page_with_types(&self, options: &ListOptions, cursor: Option<&str>) -> Result<Listing, Error> {
-        self.read(self.client.page_with_types(options, cursor))
-    }
-
-    /// Like [`pages`](Client::pages), but also returns the type of each key. See [`crate::Client::page_with_types`].
-    pub fn pages_with_types(&self, options: ListOptions) -> impl Iterator<Item = Result<Listing, Error>> {
-        let mut next = Some(None::<String>);
-        std::iter::from_fn(move || {
-            let listing = self.page_with_types(&options, next.take()?.as_deref());
-            next = listing.as_ref().ok().and_then(|listing| listing.page.cursor.clone()).map(Some);
-            Some(listing)
-        })
     }
 }

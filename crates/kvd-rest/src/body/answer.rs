@@ -87,6 +87,7 @@ pub struct MultiDeleteAnswer {
 
 /// One entry of a key listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ListItem {
     /// The key.
     pub key: Key<'static>,
@@ -94,10 +95,13 @@ pub struct ListItem {
     pub meta: Option<ItemMeta>,
     /// The value, present only with `values=full` and only for a string.
     pub value: Option<Bytes>,
+    /// The type of the value, or `None` with `values=none`.
+    pub value_type: Option<ValueType>,
 }
 
 /// One page of the response to `GET /v1/keys`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ListAnswer {
     /// The revision at which the page was read.
     pub revision: Revision,
@@ -107,16 +111,6 @@ pub struct ListAnswer {
     pub prefixes: Option<Vec<Key<'static>>>,
     /// The cursor for the next page, or `None` when the scan is complete.
     pub cursor: Option<String>,
-}
-
-/// One page of the response to `GET /v1/keys`, with the type of each key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Listing {
-    /// The keys and the cursor.
-    pub page: ListAnswer,
-    /// The type of each item of the page, or `None` for an item without metadata.
-    pub types: Vec<Option<ValueType>>,
 }
 
 impl ItemMeta {
@@ -156,51 +150,52 @@ impl<'a> MultiSetAnswer<'a> {
 }
 
 impl ListItem {
-    fn new(
-        store: StoreContext,
-        values: ListValues,
-        PageItem { key, entry }: PageItem,
-    ) -> (ListItem, Option<ValueType>) {
+    /// Creates an item. If it has metadata, its type is that of a string.
+    pub fn new(key: Key<'static>, meta: Option<ItemMeta>, value: Option<Bytes>) -> ListItem {
+        let value_type = meta.is_some().then_some(ValueType::String);
+        ListItem { key, meta, value, value_type }
+    }
+
+    fn of_page(store: StoreContext, values: ListValues, PageItem { key, entry }: PageItem) -> ListItem {
         if values == ListValues::None {
-            return (ListItem { key, meta: None, value: None }, None);
+            return ListItem::new(key, None, None);
         }
 
         let meta = ItemMeta::new(store, &entry);
         let Some(collection) = entry.collection.as_ref().filter(|collection| collection.kind() != Kind::PagedString)
         else {
             let value = (values == ListValues::Full).then_some(entry.value);
-            return (ListItem { key, meta: Some(meta), value }, Some(ValueType::String));
+            return ListItem::new(key, Some(meta), value);
         };
 
         // The content type shows the type to clients that do not know the field `type`.
         let value_type = ValueType::of(collection.kind());
         let meta = ItemMeta { content_type: Some(value_type.content_type()), ..meta };
-        (ListItem { key, meta: Some(meta), value: None }, Some(value_type))
+        ListItem { key, meta: Some(meta), value: None, value_type: Some(value_type) }
     }
 }
 
-impl Listing {
-    /// Creates a page from its items and their types.
+impl ListAnswer {
+    /// Creates a page from its items.
     pub fn from_items(
         revision: Revision,
-        items: impl IntoIterator<Item = (ListItem, Option<ValueType>)>,
+        items: impl IntoIterator<Item = ListItem>,
         prefixes: Option<Vec<Key<'static>>>,
         cursor: Option<String>,
-    ) -> Listing {
-        let (items, types) = items.into_iter().unzip();
-        Listing { page: ListAnswer { revision, items, prefixes, cursor }, types }
+    ) -> ListAnswer {
+        ListAnswer { revision, items: items.into_iter().collect(), prefixes, cursor }
     }
 
-    pub(crate) fn new(store: StoreContext, values: ListValues, page: Page) -> Listing {
-        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
-        Listing::from_items(page.revision, items, None, page.cursor.as_ref().map(cursor_text))
+    pub(crate) fn new(store: StoreContext, values: ListValues, page: Page) -> ListAnswer {
+        let items = page.items.into_iter().map(|item| ListItem::of_page(store, values, item));
+        ListAnswer::from_items(page.revision, items, None, page.cursor.as_ref().map(cursor_text))
     }
 
     /// Builds one partition's part of a list page. It has no cursor, because the node that merges the parts creates the
     /// cursor.
-    pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> Listing {
-        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
-        Listing::from_items(page.revision, items, Some(page.prefixes), None)
+    pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> ListAnswer {
+        let items = page.items.into_iter().map(|item| ListItem::of_page(store, values, item));
+        ListAnswer::from_items(page.revision, items, Some(page.prefixes), None)
     }
 
     /// Builds a sorted page. If possible, the page ends with a key short enough for a URL; otherwise the client must
@@ -210,7 +205,7 @@ impl Listing {
         values: ListValues,
         has_delimiter: bool,
         mut page: SortedPage,
-    ) -> Listing {
+    ) -> ListAnswer {
         let is_short = |key: &Key<'_>| key.len() <= URL_KEY_BYTES_MAX;
         let has_short = page.items.iter().map(|item| &item.key).chain(&page.prefixes).any(is_short);
         while has_short && page.after.as_ref().is_some_and(|after| !is_short(after)) {
@@ -221,8 +216,8 @@ impl Listing {
         }
 
         let cursor = page.after.as_ref().map(|after| sorted_cursor_text(after, page.rest));
-        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
-        Listing::from_items(page.revision, items, has_delimiter.then_some(page.prefixes), cursor)
+        let items = page.items.into_iter().map(|item| ListItem::of_page(store, values, item));
+        ListAnswer::from_items(page.revision, items, has_delimiter.then_some(page.prefixes), cursor)
     }
 }
 

@@ -247,7 +247,8 @@ impl<'a> ItemWire<'a> {
     fn into_list(mut self) -> Result<ListItem, InvalidMessage> {
         let key = self.take_key()?;
         let meta = if self.etag.is_some() { Some(self.take_meta()?) } else { None };
-        Ok(ListItem { key, meta, value: self.take_value() })
+        let value_type = meta.is_some().then(|| self.value_type.unwrap_or_default());
+        Ok(ListItem { key, meta, value: self.take_value(), value_type })
     }
 }
 

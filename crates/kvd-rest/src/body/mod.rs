@@ -50,7 +50,7 @@ mod transaction_answer;
 mod transaction_wire;
 
 pub use answer::{
-    Found, GetItem, ItemMeta, ListAnswer, ListItem, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
+    Found, GetItem, ItemMeta, ListAnswer, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
 };
 pub use client_memory::{ClientMemoryStats, MemoryHolder};
 pub use codec::InvalidMessage;
@@ -62,10 +62,9 @@ pub use member_write::{encode_add, encode_increment, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use plain::commands::{Commands, InvalidCommand, Shape};
 pub use record::{ImportAnswer, Record, decode_record};
-pub(crate) use report::{AddedStats, ServerStats};
 pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
-    MemoryStats, OperationStats, ReloadAnswer, Restrictions, StatsAnswer, WatchStats, WhoamiAnswer, WhoamiDetails,
+    MemoryStats, OperationStats, ReloadAnswer, Restrictions, StatsAnswer, WatchStats, WhoamiAnswer,
 };
 pub use request::{BatchRequest, decode_mset, encode_request};
 pub use transaction::{encode_begin, encode_transaction};

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_untracked, encode};
-use super::{ClientMemoryStats, Format, Message};
+use super::ClientMemoryStats;
 
 /// The response to `GET /v1/stats` and `GET /v1/stats/totals`. Statistics that do not apply to the server are 0 or `None`.
 ///
 /// Sizes are in bytes, and the suffix of a time field gives its unit. Operations are counted per key since the process
 /// started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StatsAnswer {
     /// The number of keys.
     pub keys: u64,
@@ -67,10 +67,17 @@ pub struct StatsAnswer {
     /// databases.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "by_number")]
     pub databases: BTreeMap<u8, DatabaseStats>,
+    /// The state of scheduled backups, if the server has a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStats>,
+    /// The memory that clients make the responding server hold. Members omit it in their reports to each other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_memory: Option<ClientMemoryStats>,
 }
 
 /// The field `backup` of `GET /v1/stats`, which only a server with scheduled backups reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BackupStats {
     /// The time between backups.
     pub interval_s: u64,
@@ -78,55 +85,6 @@ pub struct BackupStats {
     pub last_success_s: Option<u64>,
     /// The number of this server's failed attempts to create or prune backups.
     pub failures: u64,
-}
-
-/// The whole response to `GET /v1/stats`.
-pub(crate) struct ServerStats {
-    pub(crate) stats: StatsAnswer,
-    pub(crate) added: AddedStats,
-}
-
-/// The fields of `GET /v1/stats` that would break the users of [`StatsAnswer`] if they were added to it.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AddedStats {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) backup: Option<BackupStats>,
-    pub(crate) client_memory: ClientMemoryStats,
-}
-
-impl Message for ServerStats {
-    fn encode(&self, format: Format, _: bool) -> Vec<u8> {
-        encode_merged(format, &self.stats, &self.added)
-    }
-
-    #[inline]
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        Ok(ServerStats { stats: decode_untracked(format, body)?, added: decode_untracked(format, body)? })
-    }
-}
-
-/// Encodes the fields of two structs as one map. `first` must have a field. `serde(flatten)` would write a CBOR map of
-/// indefinite length, which clients reject.
-fn encode_merged(format: Format, first: &impl Serialize, second: &impl Serialize) -> Vec<u8> {
-    let first = encode(format, first);
-    let second = encode(format, second);
-    match format {
-        Format::Json if second == b"{}" => first,
-        Format::Json => [&first[..first.len() - 1], b",", &second[1..]].concat(),
-        Format::Cbor => {
-            let mut field_count = 0;
-            let mut fields = Vec::new();
-            for map in [first, second] {
-                let mut decoder = minicbor::Decoder::new(&map);
-                field_count += decoder.map().ok().flatten().expect("a struct is a map of definite length");
-                fields.extend_from_slice(&map[decoder.position()..]);
-            }
-
-            let mut head = minicbor::Encoder::new(Vec::new());
-            head.map(field_count).expect("writing to a Vec cannot fail");
-            [head.into_writer(), fields].concat()
-        }
-    }
 }
 
 /// Serializes a map's numeric keys as strings, in both JSON and CBOR.
@@ -148,6 +106,7 @@ mod by_number {
 
 /// The size of one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct DatabaseStats {
     /// The number of keys.
     pub keys: u64,
@@ -161,6 +120,7 @@ pub struct DatabaseStats {
 
 /// The state of the server's system clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClockStats {
     /// How far the clock has been set forward since the process started. The value is negative if the clock was set
     /// back.
@@ -171,6 +131,7 @@ pub struct ClockStats {
 
 /// Operation counts by type. A batch counts once per key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct OperationStats {
     /// The number of keys read by name. Listings and exports are not counted, even if they return values.
     pub get: u64,
@@ -184,6 +145,7 @@ pub struct OperationStats {
 
 /// Statistics about watches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct WatchStats {
     /// The number of open watches.
     pub watches: u64,
@@ -195,6 +157,7 @@ pub struct WatchStats {
 
 /// Memory usage by category, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemoryStats {
     /// The total memory that the store accounts for.
     pub used: u64,
@@ -214,6 +177,7 @@ pub struct MemoryStats {
 
 /// The state of the journal and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct DurabilityStats {
     /// The durability policy. With `in-memory`, all data is lost when the server stops.
     pub policy: Cow<'static, str>,
@@ -233,6 +197,7 @@ pub struct DurabilityStats {
 
 /// The response to `GET /v1/cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClusterAnswer {
     /// The ID of the responding member, or `None` on a standalone server.
     pub member: Option<u64>,
@@ -245,6 +210,7 @@ pub struct ClusterAnswer {
 
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ClusterMember {
     /// The member ID.
     pub id: u64,
@@ -263,6 +229,7 @@ pub struct ClusterMember {
 
 /// The response to `GET /v1/whoami`. Permissions are key prefixes, and the empty prefix matches every key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct WhoamiAnswer {
     /// The token's name, or `None` if the server does not require authentication.
     pub name: Option<String>,
@@ -283,22 +250,6 @@ pub struct WhoamiAnswer {
     pub admin: bool,
     /// The token's expiry time in Unix milliseconds, or `None` if it does not expire.
     pub expires_at_ms: Option<u64>,
-}
-
-/// The response to `GET /v1/whoami` with the fields that [`WhoamiAnswer`] lacks. Adding them there would break its users.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct WhoamiDetails {
-    /// The client's name, and its permissions on keys.
-    pub whoami: WhoamiAnswer,
-    /// The limits that apply in addition to the key prefixes.
-    pub restrictions: Restrictions,
-}
-
-/// The limits of a token that its key prefixes do not express.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Restrictions {
     /// Whether the client cannot clear or swap databases, or delete by prefix.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_clear: bool,
@@ -310,21 +261,20 @@ pub struct Restrictions {
     pub subscribe: Option<Vec<String>>,
 }
 
+/// The limits of a token that its key prefixes do not express.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each field mirrors the field of the same name in WhoamiAnswer")]
+pub struct Restrictions {
+    pub no_clear: bool,
+    pub publish: Option<Vec<String>>,
+    pub subscribe: Option<Vec<String>>,
+}
+
 impl Restrictions {
     /// Creates restrictions with these values of the fields.
     pub fn new(no_clear: bool, publish: Option<Vec<String>>, subscribe: Option<Vec<String>>) -> Restrictions {
         Restrictions { no_clear, publish, subscribe }
-    }
-}
-
-impl Message for WhoamiDetails {
-    fn encode(&self, format: Format, _: bool) -> Vec<u8> {
-        encode_merged(format, &self.whoami, &self.restrictions)
-    }
-
-    #[inline]
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        Ok(WhoamiDetails { whoami: decode_untracked(format, body)?, restrictions: decode_untracked(format, body)? })
     }
 }
 
@@ -337,6 +287,7 @@ pub struct ReloadAnswer {
 
 /// The response to `GET /v1/info`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct InfoAnswer {
     /// The server's version.
     pub version: Cow<'static, str>,
@@ -359,6 +310,7 @@ pub struct InfoAnswer {
 /// The server's current limits, under the names used in errors and in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each field mirrors the field of the same name in kvd_types")]
+#[non_exhaustive]
 pub struct InfoLimits {
     pub key_bytes_max: u64,
     pub value_bytes_max: u64,

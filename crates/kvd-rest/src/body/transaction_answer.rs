@@ -45,6 +45,7 @@ pub struct DeletePrefixAnswer {
 
 /// The response to `/v1/ttl`. Both time fields are `None` if the key does not expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TtlAnswer<'a> {
     /// The key.
     pub key: Key<'a>,

@@ -84,8 +84,11 @@ mod tests {
     #[test]
     fn history_is_bounded_ordered_and_holds_increases() {
         let samples = Samples::default();
-        let add =
-            |time_ms, hits| samples.add(time_ms, &Totals::default(), &StatsAnswer { hits, ..StatsAnswer::default() });
+        let add = |time_ms, hits| {
+            let mut stats = StatsAnswer::default();
+            stats.hits = hits;
+            samples.add(time_ms, &Totals::default(), &stats);
+        };
         let after = |since_ms| {
             Vec::from_iter(samples.report(since_ms).samples.iter().map(|sample| (sample.time_ms, sample.hits)))
         };

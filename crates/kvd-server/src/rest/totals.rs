@@ -74,7 +74,13 @@ mod tests {
 
     #[test]
     fn counters_are_added_and_sizes_are_the_newest() {
-        let member = |revision, keys, hits| StatsAnswer { revision, keys, hits, ..StatsAnswer::default() };
+        let member = |revision, keys, hits| {
+            let mut stats = StatsAnswer::default();
+            stats.revision = revision;
+            stats.keys = keys;
+            stats.hits = hits;
+            stats
+        };
         let mut totals = member(5, 50, 1);
         add_member(&mut totals, member(7, 30, 10));
         add_member(&mut totals, member(6, 40, 100));

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use kvd_config::{Config, Memory};
 use kvd_engine::{Buffers, DiskBudget, Engine, Pause};
-use kvd_rest::body::{
-    ClockStats, DatabaseStats, DurabilityStats, MemoryStats, OperationStats, StatsAnswer, WatchStats,
-};
+use kvd_rest::body::{DatabaseStats, DurabilityStats, StatsAnswer};
 use kvd_types::{Command, Database, Databases, Limits, Now, Partitions, Revision};
 
 use super::access_file::AccessFile;
@@ -217,59 +215,54 @@ impl Storage {
 
         let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, usage)| usage.keys > 0);
         let databases = others.map(|(database, usage)| {
-            let keys = usage.keys;
-            let expires = usage.expires;
-            let key_bytes = usage.key_bytes;
-            let value_bytes = usage.value_bytes;
-            (database.number(), DatabaseStats { keys, expires, key_bytes, value_bytes })
+            let mut size = DatabaseStats::default();
+            size.keys = usage.keys;
+            size.expires = usage.expires;
+            size.key_bytes = usage.key_bytes;
+            size.value_bytes = usage.value_bytes;
+            (database.number(), size)
         });
 
-        StatsAnswer {
-            keys: totals.keys,
-            expires: totals.expiring,
-            value_bytes: totals.value_bytes,
-            key_bytes: totals.key_bytes,
-            ops: OperationStats {
-                get: operations.gets(),
-                set: operations.sets,
-                delete: operations.deletes,
-                total: operations.total(),
-            },
-            hits: operations.hits,
-            misses: operations.misses,
-            delete_misses: operations.delete_misses,
-            rejected: operations.rejected,
-            expired: operations.expired,
-            evicted: operations.evicted,
-            expiry_lag_ms: self.expiry_lag_ms.load(Ordering::Relaxed), // Relaxed: the metric publishes no other data.
-            memory: MemoryStats {
-                used: totals.memory_bytes(),
-                limit: engine.memory_limit().map(|(max, _)| max),
-                index: totals.index_bytes,
-                history: totals.history_bytes,
-                retired: totals.retired_bytes,
-                buffers: totals.buffer_bytes + totals.watch_bytes,
-                rss: None,
-            },
-            connections: 0,
-            transactions: self.transactions.open() as u64,
-            watch: WatchStats {
-                watches: stats.watching.watches,
-                lagged: stats.watching.lagged,
-                retained_bytes: totals.watch_bytes,
-            },
-            auth_failures: 0,
-            certificate_expires_s: None,
-            uptime_s: 0,
-            revision: stats.revision.0,
-            durability: self.durability_stats(),
-            clock: ClockStats { set_ms: engine.now().offset_ms, warning: self.clock_behind() },
-            databases: databases.collect(),
-        }
+        let mut answer = StatsAnswer::default();
+        answer.keys = totals.keys;
+        answer.expires = totals.expiring;
+        answer.value_bytes = totals.value_bytes;
+        answer.key_bytes = totals.key_bytes;
+        answer.databases = databases.collect();
+
+        answer.ops.get = operations.gets();
+        answer.ops.set = operations.sets;
+        answer.ops.delete = operations.deletes;
+        answer.ops.total = operations.total();
+        answer.hits = operations.hits;
+        answer.misses = operations.misses;
+        answer.delete_misses = operations.delete_misses;
+        answer.rejected = operations.rejected;
+        answer.expired = operations.expired;
+        answer.evicted = operations.evicted;
+        answer.expiry_lag_ms = self.expiry_lag_ms.load(Ordering::Relaxed); // Relaxed: the metric publishes no other data.
+
+        answer.memory.used = totals.memory_bytes();
+        answer.memory.limit = engine.memory_limit().map(|(max, _)| max);
+        answer.memory.index = totals.index_bytes;
+        answer.memory.history = totals.history_bytes;
+        answer.memory.retired = totals.retired_bytes;
+        answer.memory.buffers = totals.buffer_bytes + totals.watch_bytes;
+
+        answer.transactions = self.transactions.open() as u64;
+        answer.watch.watches = stats.watching.watches;
+        answer.watch.lagged = stats.watching.lagged;
+        answer.watch.retained_bytes = totals.watch_bytes;
+        answer.revision = stats.revision.0;
+        answer.durability = self.durability_stats();
+        answer.clock.set_ms = engine.now().offset_ms;
+        answer.clock.warning = self.clock_behind();
+        answer
     }
 
     fn durability_stats(&self) -> DurabilityStats {
-        let mut stats = DurabilityStats { policy: self.policy.into(), ..DurabilityStats::default() };
+        let mut stats = DurabilityStats::default();
+        stats.policy = self.policy.into();
         if let Some(durability) = self.engine.durability() {
             (stats.loaded_keys, stats.loaded_bytes) = self.loaded;
             // A member's journal counts log entries, and its commits become visible once a quorum has them on disk.

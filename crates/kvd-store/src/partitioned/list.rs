@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, try_join_all};
-use kvd_rest::body::{ListItem, Listing};
-use kvd_rest::collections::ValueType;
+use kvd_rest::body::{ListAnswer, ListItem};
 use kvd_rest::partitions::{ListCursor, Revisions};
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
@@ -41,14 +40,12 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 /// needed.
 const SPARE_NAMES: usize = 8;
 
-type TypedItem = (ListItem, Option<ValueType>);
-
 /// A page that is being filled.
 struct PageBuilder<'s> {
     store: &'s Rc<Partitioned>,
     /// The request template for all partitions, with the limit of the whole page.
     request: Page,
-    items: Vec<TypedItem>,
+    items: Vec<ListItem>,
     prefixes: Vec<Key<'static>>,
     bytes: usize,
     revisions: Revisions,
@@ -58,7 +55,7 @@ struct PageBuilder<'s> {
 struct Source {
     partition: u16,
     /// The names in sorted order. A common prefix has no item.
-    names: VecDeque<(Key<'static>, Option<TypedItem>)>,
+    names: VecDeque<(Key<'static>, Option<ListItem>)>,
     rest: Option<u64>,
     /// Whether the partition has no more names after these.
     is_last: bool,
@@ -66,7 +63,7 @@ struct Source {
 
 /// A page of keys from several partitions.
 pub struct MergedPage {
-    pub page: Listing,
+    pub page: ListAnswer,
     pub revisions: Revisions,
     /// The total size of the keys and values.
     pub bytes: usize,
@@ -114,7 +111,7 @@ pub(crate) fn list_partitions<'a>(
         let PageBuilder { request, items, prefixes, bytes, revisions, .. } = page;
         let prefixes = request.delimiter.map(|_| prefixes);
         let cursor = cursor.map(|cursor| cursor.to_string());
-        let page = Listing::from_items(revisions.highest(), items, prefixes, cursor);
+        let page = ListAnswer::from_items(revisions.highest(), items, prefixes, cursor);
         Ok(MergedPage { page, revisions, bytes })
     })
 }
@@ -160,7 +157,7 @@ impl PageBuilder<'_> {
             let taken = sources.iter_mut().filter_map(|source| source.names.pop_front_if(|(name, _)| *name == next));
             match taken.fold(None, |_, (_, item)| item) {
                 Some(item) => {
-                    self.bytes += item.0.value.as_ref().map_or(0, Bytes::len);
+                    self.bytes += item.value.as_ref().map_or(0, Bytes::len);
                     self.items.push(item);
                 }
                 None => self.prefixes.push(next.clone()),
@@ -182,15 +179,14 @@ impl PageBuilder<'_> {
         let store = self.store;
         let refill = async |source: &mut Source| {
             let request = Page { rest: source.rest, ..request.clone() };
-            let Part { page: Wire(Listing { page, types, .. }), rest, is_last } =
-                store.call(source.partition, &request).await?;
+            let Part { page: Wire(page), rest, is_last } = store.call(source.partition, &request).await?;
             if !claims::claim_working(page.items.len() * NAME_BYTES) {
                 return Err(StoreError::NoResponseMemory);
             }
 
             // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(request.prefix.0.database());
-            let items = page.items.into_iter().zip(types).map(|item| (name(item.0.key.clone()), Some(item)));
+            let items = page.items.into_iter().map(|item| (name(item.key.clone()), Some(item)));
             let prefixes = page.prefixes.into_iter().flatten().map(|prefix| (name(prefix), None));
             let mut names: Vec<_> = items.chain(prefixes).collect();
             names.sort_by(|(left, _), (right, _)| left.cmp(right));

@@ -2,7 +2,7 @@
 //! every replica, while a position in hash order is valid on only one.
 
 use kvd_engine::{Awaited, Engine};
-use kvd_rest::body::Listing;
+use kvd_rest::body::ListAnswer;
 use kvd_rest::reads::Reads;
 use kvd_rest::response::StoreContext;
 use kvd_two_phase::cbor::WireKey;
@@ -46,7 +46,7 @@ pub(crate) struct Page {
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct Part {
     #[n(0)]
-    pub page: Wire<Listing>,
+    pub page: Wire<ListAnswer>,
     /// A continuation ID that is valid for resuming after any name in the page.
     #[n(1)]
     pub rest: Option<u64>,
@@ -112,7 +112,7 @@ impl Page {
         let is_cut = cut(&mut page, self.has_values, self.bytes_max);
         let rest = page.rest.map(|rest| rest + id_offset);
         let is_last = page.after.is_none() && !is_cut;
-        Ok(Part { page: Wire(Listing::of_partition(store, values, page)), rest, is_last })
+        Ok(Part { page: Wire(ListAnswer::of_partition(store, values, page)), rest, is_last })
     }
 }
 

@@ -341,21 +341,28 @@ impl Member {
     pub fn members(&self) -> ClusterAnswer {
         // A former leader that cannot reach a quorum is not shown as the leader.
         let has_leader = self.leader() != Leader::Unknown;
-        let members = self.cluster.members().into_iter().map(|member| ClusterMember {
-            id: member.id,
-            address: member.address,
-            role: if member.is_leader && has_leader {
+        let members = self.cluster.members().into_iter().map(|member| {
+            let mut shown = ClusterMember::default();
+            shown.id = member.id;
+            shown.address = member.address;
+            shown.role = if member.is_leader && has_leader {
                 "leader".into()
             } else if member.is_voter {
                 "follower".into()
             } else {
                 "joining".into()
-            },
-            behind: member.behind,
-            heard_ms: member.last_contact.map(|heard| heard.as_millis() as u64),
-            clock_ahead_ms: member.clock_ahead_ms,
+            };
+            shown.behind = member.behind;
+            shown.heard_ms = member.last_contact.map(|heard| heard.as_millis() as u64);
+            shown.clock_ahead_ms = member.clock_ahead_ms;
+            shown
         });
-        ClusterAnswer { member: Some(self.cluster.id()), members: members.collect(), term: self.cluster.term() }
+
+        let mut answer = ClusterAnswer::default();
+        answer.member = Some(self.cluster.id());
+        answer.members = members.collect();
+        answer.term = self.cluster.term();
+        answer
     }
 
     /// Shuts the member down gracefully. This blocks, so do not call it on a worker thread.

@@ -91,9 +91,12 @@ fn string_operations_fail_and_change_nothing(server: &Server) {
     assert_eq!(code(&ask(server.address(), "GET /v1/members/b", b"")), "wrong-type");
 
     let options = ListOptions { values: ListValues::Full, sorted: true, ..ListOptions::default() };
-    let listing = client.pages_with_types(options).next().unwrap().unwrap();
-    assert_eq!(listing.types, [Some(ValueType::Hash), Some(ValueType::String)]);
-    assert_eq!((listing.page.items[0].meta.as_ref().unwrap().size, &listing.page.items[0].value), (7, &None));
+    let listing = client.pages(options).next().unwrap().unwrap();
+    assert_eq!(
+        Vec::from_iter(listing.items.iter().map(|item| item.value_type)),
+        [Some(ValueType::Hash), Some(ValueType::String)]
+    );
+    assert_eq!((listing.items[0].meta.as_ref().unwrap().size, &listing.items[0].value), (7, &None));
 
     assert!(client.expire("a", std::time::Duration::from_secs(600)).unwrap());
     assert!(client.copy("a", "{a}copy", false).unwrap().is_some());
@@ -258,7 +261,9 @@ fn resumed_watches_get_whole_values_for_deltas(server: &Server) {
 }
 
 fn export(server: &Server, format: Format) -> Vec<u8> {
-    let pieces = client(server).export(ExportOptions { prefix: Vec::new(), sorted: true, format }).unwrap();
+    let pieces = client(server)
+        .export(ExportOptions { prefix: Vec::new(), sorted: true, format, ..ExportOptions::default() })
+        .unwrap();
     pieces.collect::<Result<Vec<Bytes>, _>>().unwrap().concat()
 }
 

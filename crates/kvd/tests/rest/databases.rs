@@ -135,7 +135,8 @@ fn watch_reports_only_its_own_database() {
 }
 
 fn exported(client: &Client, sorted: bool, format: Format) -> Vec<u8> {
-    let pieces = client.export(ExportOptions { prefix: Vec::new(), sorted, format }).unwrap();
+    let pieces =
+        client.export(ExportOptions { prefix: Vec::new(), sorted, format, ..ExportOptions::default() }).unwrap();
     pieces.flat_map(Result::unwrap).collect()
 }
 

@@ -47,7 +47,9 @@ fn check(server: &Server) {
     assert_eq!((&listed["size"], &listed["content_type"]), (&json!(300_003), &json!("application/octet-stream")));
 
     for sorted in [false, true] {
-        let pieces = client.export(ExportOptions { prefix: Vec::new(), sorted, format: Format::Json }).unwrap();
+        let pieces = client
+            .export(ExportOptions { prefix: Vec::new(), sorted, format: Format::Json, ..ExportOptions::default() })
+            .unwrap();
         let export = String::from_utf8(pieces.map(Result::unwrap).collect::<Vec<_>>().concat()).unwrap();
         assert!(export.contains("\"kvd_export\":1") && export.contains(&text), "sorted: {sorted}");
     }

@@ -30,7 +30,7 @@ fn check_client(client: &Client) {
 
     let options =
         ListOptions { limit: Some(2), values: ListValues::Full, delimiter: Some("/".into()), ..ListOptions::default() };
-    let page = client.page_after(&options, "a").unwrap().page;
+    let page = client.page_after(&options, "a").unwrap();
     assert_eq!(page.prefixes.unwrap()[0].as_bytes(), b"b/");
     assert_eq!(page.items[0].value.as_deref(), Some(KEYS[5]));
 }

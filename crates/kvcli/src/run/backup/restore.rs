@@ -231,7 +231,7 @@ fn token_transfer(client: &Client, manifest: &Manifest) -> Result<Option<Transfe
 
 /// Fails if the restore would delete keys with a token that may not.
 pub(super) fn require_clearing(client: &Client, arguments: &RestoreBackup) -> Result<(), Failure> {
-    if arguments.replace && client.whoami_details()?.restrictions.no_clear {
+    if arguments.replace && client.whoami()?.no_clear {
         let error = anyhow!("--replace needs a token that may clear a database and delete by prefix");
         return Err(Failure::new(Exit::NotAuthorised, error).hint("use a token that may clear a database"));
     }

@@ -75,7 +75,12 @@ fn write_commands(
     let prefix = crate::input::prefix(arguments.prefix.as_deref())?;
 
     let connection = connect()?;
-    let options = ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format: Format::Json };
+    let options = ExportOptions {
+        prefix: prefix.clone(),
+        sorted: !arguments.unsorted,
+        format: Format::Json,
+        ..ExportOptions::default()
+    };
     let (client, libraries) = source(&connection, &prefix)?;
     let pieces = client.export(options).map_err(export_refused)?;
     let revision = pieces.revision();

@@ -68,10 +68,10 @@ impl<'a> ItemRef<'a> {
 
     /// Only collections have the field `type`.
     #[inline(always)]
-    pub(super) fn of_list(item: &'a ListItem, value_type: Option<ValueType>) -> ItemRef<'a> {
+    pub(super) fn of_list(item: &'a ListItem) -> ItemRef<'a> {
         ItemRef {
             value: item.value.as_deref(),
-            value_type: value_type.filter(|value_type| *value_type != ValueType::String),
+            value_type: item.value_type.filter(|value_type| *value_type != ValueType::String),
             ..ItemRef::new(&item.key, item.meta.as_ref())
         }
     }

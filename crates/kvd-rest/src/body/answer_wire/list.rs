@@ -8,23 +8,11 @@ use super::item_ref::ItemRef;
 use super::{AnswerWire, ItemWire, key_of};
 use crate::body::codec::{InvalidMessage, decode_untracked, encode};
 use crate::body::field::{Base64, Plain, pair};
-use crate::body::{Format, ListAnswer, ListItem, Listing, Message};
-use crate::collections::ValueType;
-
-fn typed(item: &ListItem, value_type: Option<ValueType>, format: Format, base64: bool) -> ItemWire<'_> {
-    ItemWire::of(ItemRef::of_list(item, value_type), format, base64)
-}
-
-impl ListItem {
-    /// Encodes the item and its type as a JSON object.
-    pub fn to_json(&self, value_type: Option<ValueType>) -> Vec<u8> {
-        encode(Format::Json, &typed(self, value_type, Format::Json, false))
-    }
-}
+use crate::body::{Format, ListAnswer, ListItem, Message};
 
 impl Message for ListItem {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        encode(format, &typed(self, None, format, base64))
+        encode(format, &ItemWire::of(ItemRef::of_list(self), format, base64))
     }
 
     #[inline]
@@ -33,42 +21,21 @@ impl Message for ListItem {
     }
 }
 
-fn encode_page(page: &ListAnswer, types: &[Option<ValueType>], format: Format, base64: bool) -> Vec<u8> {
-    let cursor = page.cursor.as_deref().map(Cow::Borrowed);
-    let (prefixes, prefixes_b64) = page.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
-    let frame = AnswerWire { revision: page.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
-
-    let items = page.items.iter().enumerate();
-    frame.encode(format, base64, items.map(|(at, item)| ItemRef::of_list(item, types.get(at).copied().flatten())))
-}
-
-impl Message for Listing {
+impl Message for ListAnswer {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        encode_page(&self.page, &self.types, format, base64)
+        let cursor = self.cursor.as_deref().map(Cow::Borrowed);
+        let (prefixes, prefixes_b64) =
+            self.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
+        let frame = AnswerWire { revision: self.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
+        frame.encode(format, base64, self.items.iter().map(ItemRef::of_list))
     }
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: AnswerWire<'_> = decode_untracked(format, body)?;
-        let convert = |wire: ItemWire<'_>| {
-            let value_type = wire.etag.map(|_| wire.value_type.unwrap_or_default());
-            wire.into_list().map(|item| (item, value_type))
-        };
-        let items = wire.items.into_iter().map(convert).collect::<Result<Vec<_>, _>>()?;
-
+        let items = wire.items.into_iter().map(ItemWire::into_list).collect::<Result<_, _>>()?;
         let prefixes = unpairs(wire.prefixes, wire.prefixes_b64)?;
-        Ok(Listing::from_items(Revision(wire.revision), items, prefixes, wire.cursor.map(Cow::into_owned)))
-    }
-}
-
-impl Message for ListAnswer {
-    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        encode_page(self, &[], format, base64)
-    }
-
-    #[inline]
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        Listing::decode(format, body).map(|listing| listing.page)
+        Ok(ListAnswer { revision: Revision(wire.revision), items, prefixes, cursor: wire.cursor.map(Cow::into_owned) })
     }
 }
 
