@@ -185,3 +185,31 @@ fn a_watch_refuses_a_prefix_that_looks_like_a_command_or_a_pattern() {
     assert!(user.run("kvcli watch -- ./absent", 2).contains("kvcli watch --all -- COMMAND"));
     assert!(user.run("kvcli watch --all --initial -- ./absent", 2).contains("./absent"));
 }
+
+#[test]
+fn less_common_options_have_their_effect() {
+    let server = Server::start_with(&["--history=1"]);
+    let user = User::at(server.url());
+
+    for (line, expected) in [
+        ("kvcli add -t hash h a 1 && kvcli add -t hash h b 2 && kvcli members h --rev 1", "1\n1\na\t1\n"),
+        ("kvcli set --key-b64 AP8= --value-b64 YQ== && kvcli list --sort", "\\x00\\xff\nh\n"),
+        ("kvcli append --key-b64 AP8= --value-b64 Yg==", "2\n"),
+        ("printf c > value && kvcli append --key-b64 AP8= --value-file value", "3\n"),
+        ("kvcli get --key-b64 AP8=", "abc"),
+        ("kvcli stats --all-members | grep '^keys '", "keys 2\n"),
+        ("kvcli set t/key=value && echo key,value | kvcli diff t/ --file - --format csv --no-header --quiet", ""),
+    ] {
+        assert_eq!(user.ok(line), expected, "{line}");
+    }
+    assert!(user.json("kvcli top --once")["sample"].is_object());
+}
+
+#[test]
+fn login_saves_the_permission_to_send_a_token_without_tls() {
+    let (_server, user) = User::with_token("--read");
+    assert!(!user.ok("cat .config/kvd/cli.toml").contains("plain"));
+
+    user.ok("kvcli login $KVD_URL --plain < app");
+    assert!(user.ok("cat .config/kvd/cli.toml").contains("plain = true"));
+}

@@ -150,8 +150,9 @@ fn a_snapshot_on_a_full_disk_removes_no_entries_that_raft_needs() {
     set(&mut RespConnection::open(nodes[0].resp_address()), 0, "after");
 }
 
-fn start_and_stop_in_background(data_dir: &Path) {
-    for words in [&["start", "--listen", "127.0.0.1:0", "--resp", "off"][..], &["stop"]] {
+fn start_and_stop_in_background(data_dir: &Path, flags: &[&str]) {
+    let start = [&["start", "--listen", "127.0.0.1:0", "--resp", "off"], flags].concat();
+    for words in [&start[..], &["stop"]] {
         let output = Launch::default().command("kvd").args(words).arg("--data-dir").arg(data_dir).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
@@ -163,10 +164,21 @@ fn a_background_server_rotates_its_log() {
     let log = dir.path().join("kvd.log");
     fs::write(&log, vec![b'\n'; 8 * MIB]).unwrap();
 
-    start_and_stop_in_background(dir.path());
+    start_and_stop_in_background(dir.path(), &[]);
 
     assert!((1..MIB).contains(&disk_bytes(&log)));
     assert_eq!(disk_bytes(&dir.path().join("kvd.log.old")), 8 * MIB);
+}
+
+#[test]
+fn the_rotation_of_the_log_can_be_turned_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("kvd.log");
+    fs::write(&log, vec![b'\n'; 8 * MIB]).unwrap();
+
+    start_and_stop_in_background(dir.path(), &["--set=log.rotate_bytes=0"]);
+
+    assert!(disk_bytes(&log) > 8 * MIB);
 }
 
 #[test]
@@ -179,7 +191,7 @@ fn a_linked_log_is_rotated_where_the_link_points() {
     let link = data.path().join("kvd.log");
     std::os::unix::fs::symlink(&log, &link).unwrap();
 
-    start_and_stop_in_background(data.path());
+    start_and_stop_in_background(data.path(), &[]);
 
     assert_eq!(fs::read_link(&link).unwrap(), log);
     assert!((1..MIB).contains(&disk_bytes(&log)));

@@ -192,6 +192,9 @@ fn a_cluster_grows_shrinks_and_rotates_its_secret_without_restarts() {
     nodes.start(&[0]);
     nodes.until_members(&[0, 1, 2, 3]);
     assert!(nodes.has_key(0));
+
+    assert!(nodes.kvd(3, "cluster drain --delay 0").status().unwrap().success());
+    assert!(nodes.log(3).contains("this node may stop\n"), "{}", nodes.log(3));
 }
 
 #[test]

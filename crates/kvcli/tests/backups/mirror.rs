@@ -287,6 +287,7 @@ fn manual_moves_a_store_and_opens_a_standby() {
     let mut mirror = Running(operator.mirror_command(&line(run, &from, &to)).spawn().unwrap());
     operator.wait_for_mirror(&to);
     operator.mirror(&line(status, &from, &to), 0, "state following");
+    operator.mirror(&line(status, &from, &to), 0, "lag_commits ");
 
     operator.mirror(&line("cutover --from old:7480 --to new:7480", &from, &to), 0, "the target accepts writes");
     assert!(writer.join().unwrap() > 0);

@@ -112,6 +112,9 @@ fn failures_are_counted_and_retried_and_a_restart_continues_the_schedule() {
     let mut server = Server::start_with(&[&location(&operator)]);
     wait_until(|| stat(&server, "failures") > Some(0) && server.log().contains("a scheduled backup failed"));
     assert!(get(&server, "/metrics").contains("\nkvd_backup_last_success_timestamp_seconds 0\n"));
+    wait_until(|| get(&server, "/v1/health").contains(r#""backup_problem":""#));
+    let is_counted = |line: &str| line.strip_prefix("kvd_backup_failures_total ").is_some_and(|count| count != "0");
+    assert!(get(&server, "/metrics").lines().any(is_counted));
 
     fs::remove_file(operator.path("saved")).unwrap();
     wait_until(|| stat(&server, "last_success_s").is_some());

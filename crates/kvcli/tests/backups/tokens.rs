@@ -234,6 +234,18 @@ fn cutover_copies_the_tokens() {
 }
 
 #[test]
+fn cutover_can_leave_out_the_tokens() {
+    let Team { setting, members: [ops] } = team(["ops"]);
+    let source = Server::start_with(&[&setting]);
+    let target = Server::start();
+    ops.ok(&source.url(), "set a=1");
+
+    let cutover = format!("cutover --no-tokens --from {} --to {}", source.url(), target.url());
+    ops.mirror(&cutover, 0, "the target accepts writes");
+    assert_eq!(Operator::new().ok(&target.url(), "get a"), "1");
+}
+
+#[test]
 fn token_that_cannot_clear_restores_only_without_replacing() {
     let Team { setting, members: [ops, app] } = Team::new(["ops", "app"], &["--write", "--no-clear"]);
     let server = Server::start_with(&[&setting]);

@@ -3,7 +3,7 @@
 use kvd_testkit::{Nodes, RawConnection, Server, resp_request};
 use rustix::process::Signal;
 
-use super::{ENDLESS, LOG_ALL, get, info, keys, logged, metrics, pipeline, resp, series};
+use super::{ENDLESS, LOG_ALL, eventually, get, info, keys, logged, metrics, pipeline, resp, series};
 use crate::disk_usage::kvcli;
 use crate::rest::support::{ask, request};
 
@@ -45,6 +45,10 @@ fn member_that_executes_a_request_records_it() {
     assert!(logged(leader, "resp", "eval")[0]["duration_us"].as_u64() >= Some(300_000));
     let found = metrics(leader);
     assert!(found["kvd_raft_commit_duration_seconds_count"] >= 2.0 && found["kvd_fsync_duration_seconds_count"] >= 2.0);
+    for name in ["kvd_cluster_behind_entries", "kvd_cluster_silent_seconds"] {
+        let prefix = format!("{name}{{member=");
+        eventually(leader, || metrics(leader).into_keys().find(|series| series.starts_with(&prefix)));
+    }
 
     ask(leader.address(), "GET /v1/keys/on-leader", b"");
     assert_eq!(keys(&logged(leader, "http", "get")[0]), ["on-leader"]);

@@ -75,7 +75,7 @@ fn a_server_is_found_also_when_its_files_are_gone() {
         let refused = sandbox.kvd(&[command, "--listen", "127.0.0.1:0"]).exits_with(1);
         assert!(refused.stderr.contains(&format!("(pid {pid})")), "{}", refused.stderr);
     }
-    sandbox.kvd(&["restart"]).exits_with(0);
+    sandbox.kvd(&["restart", "--timeout", "1m"]).exits_with(0);
 
     let pid = sandbox.pid().as_raw_nonzero();
     fs::remove_dir_all(sandbox.data()).unwrap();

@@ -34,6 +34,7 @@ fn check_filters(address: SocketAddr) {
     let worker_address = own_field(&mut worker, "addr");
     let local_address = own_field(&mut worker, "laddr");
     let queued_id = own_field(&mut queued, "id");
+    assert!(own_field(&mut queued, "tot-mem").parse::<u64>().is_ok());
     expect(&mut worker, "SELECT 2; CLIENT SETINFO LIB-NAME lib; CLIENT SETINFO LIB-VER 1.0", &["OK"; 3]);
     expect(&mut queued, "MULTI", &["OK"]);
 

@@ -225,7 +225,9 @@ fn stats_list_only_non_empty_databases() {
     assert_eq!(stats["keys"], 2);
     assert_eq!(stats["databases"], json!({"15": {"keys": 1, "expires": 1, "key_bytes": 1, "value_bytes": 2}}));
     assert_eq!(zero.stats().unwrap().databases[&15].value_bytes, 2);
-    assert!(get("/metrics").text().contains("\nkvd_database_value_bytes{db=\"15\"} 2\n"));
+    for (name, value) in [("keys", 1), ("expiring_keys", 1), ("key_bytes", 1), ("value_bytes", 2)] {
+        assert!(get("/metrics").text().contains(&format!("\nkvd_database_{name}{{db=\"15\"}} {value}\n")), "{name}");
+    }
 
     last.delete_all().unwrap();
     assert!(!get("/metrics").text().contains("database") && !get("/v1/stats").text().contains("database"));

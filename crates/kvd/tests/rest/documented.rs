@@ -299,6 +299,7 @@ fn collections(api: &mut Checker) {
     for verb in ["copy", "rename"] {
         api.expect(404, &format!("POST /v1/{verb}/none?to=%7Bnone%7D"), "");
         api.expect(412, &format!("POST /v1/{verb}/a?to=b"), "");
+        api.expect(412, &format!("POST /v1/{verb}/a?to_b64=Yg"), "");
     }
 
     let (head, body) = INCREMENT;

@@ -320,7 +320,7 @@ fn a_move_runs_in_a_transaction_and_in_its_database() {
     assert_eq!(code(&transaction.ask("POST /v1/pop/a?wait=1s&db=3", b"")), "bad-query");
     assert_eq!(transaction.commit().status, 200);
 
-    assert_eq!(values(&ask(server.address(), "POST /v1/pop/a?to=b&db=3&wait=1h", b"")), ["2"]);
+    assert_eq!(values(&ask(server.address(), "POST /v1/pop/a?to_b64=Yg&db=3&wait=1h", b"")), ["2"]);
     expect(&mut open(&server), "SELECT 3; LRANGE b 0 -1", &["OK", r#"["1", "2"]"#]);
 }
 
