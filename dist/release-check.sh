@@ -59,7 +59,6 @@ done
 stage faults-in-flight "make cluster-faults SUMMARY=\$(TARGET_DIR)/cluster-faults.json" "$FAULTS"
 stage upgrade-from-release "make cluster-upgrade ONLY=release" "$UPGRADES"
 stage upgrade-chain "make cluster-upgrade ONLY=chain" "$UPGRADES"
-stage compare-kvcli "make compare-kvcli" "$SOURCES mk/suites.mk dist/build-commit.sh tests/compat CHANGELOG.md $NO_CLUSTER_TESTS"
 
 MODELS="$RUST_TESTS mk/verify.mk :!*.md $NO_CLUSTER_TESTS"
 stage crash-power "make crash KVD_CRASH_TESTS=every_crash" "$MODELS"

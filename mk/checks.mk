@@ -28,21 +28,15 @@ check-scripts: check-python check-shell check-javascript check-chart check-relea
 # The types of these files are checked by their test, which generates the clients that they import.
 SCENARIOS := tests/examples/clients
 
-# The programs of releases before 0.3.0 are frozen, so they are checked only for syntax errors and undefined names. Later programs
-# import their untyped helpers, one of which has the same name as a module of the examples.
-TYPED_COMPAT = $(wildcard $(addprefix tests/compat/,program_[0-9]_*.py compare*.py terminal.py))
-
+# The scripts in tests/compat have no types, and are checked only for syntax errors and undefined names.
 check-python:
-	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py') $(TYPED_COMPAT)
+	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py')
 	$(PYTHON) -m ruff check --no-cache --isolated --select F63,F7,F82 tests/compat
 	$(PYTHON) -m mypy --config-file tests/pyproject.toml --cache-dir $(TARGET_DIR)/mypy \
 		$(filter-out $(SCENARIOS)/%,$(call scripts,'*.py'))
-	$(PYTHON) -m mypy --config-file= --cache-dir $(TARGET_DIR)/mypy-compat --strict --allow-untyped-calls --follow-imports=silent \
-		$(TYPED_COMPAT)
 
 check-shell:
 	$(call program,shellcheck) $(call scripts,'*.sh' '.ci/*')
-	$(call program,shellcheck) --severity=error tests/compat/*.sh
 	$(call program,actionlint) -shellcheck $(call program,shellcheck) $(wildcard .github/workflows/*.yml)
 
 # The console and the examples have their own settings. All other JavaScript follows the console's.

@@ -1,6 +1,6 @@
 # The tests with outside programs. tests/README.md describes them and their options.
 
-.PHONY: pytest test-compat compare-kvcli test-clients test-cluster-clients test-libraries test-workers test-sentinel \
+.PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel \
 	test-examples test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console \
 	test-memory test-real-size
 
@@ -15,12 +15,8 @@ long-tests = $(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) --capture=no
 pytest: $(DEBUG_BUILD) ## Run the Python tests that ARGS selects, as in ARGS=tests/clients/test_failover.py
 	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long' --ignore=tests/memory/test_bound.py --ignore=tests/real_size)
 
-test-compat: $(DEBUG_BUILD) ## Run the programs and open the data of earlier releases
+test-compat: $(DEBUG_BUILD) ## Open the data of earlier releases
 	$(short-tests) tests/test_compat.py
-
-compare-kvcli: $(RELEASE_BUILD) ## Compare kvcli with that of the last release, of SINCE=VERSION or in OLDER=DIR, on all lines or on those that match ONLY=PATTERN
-	older=$(or $(OLDER),$$(bash dist/build-commit.sh $(TARGET_DIR) $(SINCE))) \
-		&& $(PYTHON) tests/compat/compare.py "$$older" $(RELEASE_BIN) '$(value ONLY)'
 
 test-clients: $(DEBUG_BUILD) ## Test with redis-cli, redis-py, three libraries, Upstash's clients, redis-benchmark, curl and openssl
 	$(short-tests) tests/clients

@@ -1,4 +1,4 @@
-"""Runs the programs and opens the data of earlier releases. compat/README.md describes the checks."""
+"""Opens the data of earlier releases. compat/README.md describes the checks."""
 
 import secrets
 import shutil
@@ -15,7 +15,7 @@ from harness.server import Server
 
 COMPAT = ROOT / "tests/compat"
 
-# Each script has its own timeouts.
+# opens.py has its own timeouts.
 TIMEOUT_S = 1_800
 
 
@@ -26,13 +26,8 @@ def test_the_data_is_as_the_releases_wrote_it() -> None:
     assert {str(path.relative_to(COMPAT)) for path in (COMPAT / "data").rglob("*") if path.is_file()} == listed
 
 
-@pytest.mark.parametrize("script", ["opens.py", "program.py"])
-def test_released_data_and_programs_work(lab: Lab, script: str) -> None:
-    print(output(sys.executable, "-B", COMPAT / script, lab.bin_dir, timeout_s=TIMEOUT_S))
-
-
-def test_released_programs_work_as_scripts_on_a_terminal(lab: Lab) -> None:
-    print(output(sys.executable, "-B", COMPAT / "program.py", lab.bin_dir, "--terminal", timeout_s=TIMEOUT_S))
+def test_released_data_opens(lab: Lab) -> None:
+    print(output(sys.executable, "-B", COMPAT / "opens.py", lab.bin_dir, timeout_s=TIMEOUT_S))
 
 
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])

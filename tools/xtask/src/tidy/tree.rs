@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use super::Violation;
 use super::rust::RustSource;
 
-/// The directory with the programs and data of earlier releases, to which no rule applies.
+/// The directory with the data of earlier releases and its scripts, to which no rule applies.
 const FROZEN: &str = "tests/compat/";
 
 /// The files of the repository or of a test fixture.
