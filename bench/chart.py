@@ -95,10 +95,10 @@ def commands_group(part: driver.Part) -> Group:
     return Group("Pipelined Redis commands", [part], bars)
 
 
-def mixes_group(part: driver.Part, build: str) -> Group:
+def mixes_group(part: driver.Part) -> Group:
     rows = report.from_json(part)
-    bars = [Bar(name, rows[name].ratio("cpu_us", build)) for name in MIX_NAMES]
-    return Group(f"Application mixes, {report.BUILDS[build]}", [part], bars)
+    bars = [Bar(name, rows[name].ratio("cpu_us")) for name in MIX_NAMES]
+    return Group("Application mixes", [part], bars)
 
 
 def position(ratio: float) -> float:
@@ -181,9 +181,7 @@ def draw(groups: list[Group]) -> str:
 
 def main() -> None:
     commands = driver.published("commands")
-    groups = [unpipelined_group(), commands_group(commands["commands"])]
-    groups += [mixes_group(commands["mixes"], build) for build in report.builds(commands["mixes"])]
-    groups.append(aims_group())
+    groups = [unpipelined_group(), commands_group(commands["commands"]), mixes_group(commands["mixes"]), aims_group()]
 
     (ROOT / "docs/benchmarks.svg").write_text(draw(groups), encoding="utf-8")
 

@@ -205,11 +205,10 @@ def parse_options() -> argparse.Namespace:
     driver.add_kvd_bench_option(parser)
     add = parser.add_argument
     add("--only", nargs="+", type=str.lower, default=["commands", "steps", "mixes"], help=f"Select {choices}")
-    add("--release", type=driver.absolute_path, help="Also run the mixes on the profile-guided kvd in this directory")
     add("--work", type=Path, default=TARGET_DIR / "bench-commands", help="Set a directory on a disk for the servers' data")
     add("--cpu-ms", type=float, default=40, help="Set the server CPU time after which a case ends (default: 40)")
     add("--mix-seconds", type=float, default=1, help="Set the time at each fixed rate; it also scales the busy phases")
-    add("--kvd-only", action="store_true", help="Run without the peers, to profile kvd or to train a build")
+    add("--kvd-only", action="store_true", help="Run without the peers, to profile kvd")
     add("--check", action="store_true", help="Only check that every data command has a case that works on kvd")
     options = parser.parse_args()
 
@@ -228,7 +227,6 @@ def main() -> None:
         check(kvd, options)
         return
 
-    releases = [driver.find_kvd(options.release, report.RELEASE)] if options.release else []
     peers = []
     if not options.kvd_only:
         driver.expect_two_cores()
@@ -242,7 +240,7 @@ def main() -> None:
 
     compare_cases([kvd, *peers], options)
     compare_steps([kvd, *(peer for peer in peers if peer.name == "Valkey")], options)
-    compare_mixes([kvd, *releases, *peers], options)
+    compare_mixes([kvd, *peers], options)
 
 
 if __name__ == "__main__":

@@ -74,9 +74,8 @@ def examples_table(part: driver.Part) -> str:
 
 def mixes_table(part: driver.Part) -> str:
     rows = report.from_json(part)
-    builds = report.builds(part)
-    lines = [[f"`{name}`", *(rows[name].ratio("cpu_us", build).with_range() for build in builds)] for name in MIX_NAMES]
-    return driver.table(["Mix", *(f"`{report.BUILDS[build]}`" for build in builds)], lines)
+    lines = [[f"`{name}`", rows[name].ratio("cpu_us").with_range()] for name in MIX_NAMES]
+    return driver.table(["Mix", "kvd / better peer"], lines)
 
 
 def publish_commands(commands: driver.Part, mixes: driver.Part) -> None:

@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
-# Builds kvd or kvcli for a release. The binaries contain no local paths or build times, so the same toolchain and profile produce
+# Builds kvd or kvcli for a release. The binaries contain no local paths or build times, so the same toolchain produces
 # identical binaries on any machine. The program in DIRECTORY is replaced only if it has changed. The build is static if the name of
-# DIRECTORY is `static`. Usage: build.sh TARGET DIRECTORY kvd|kvcli [COMPILER_FLAG..]
+# DIRECTORY is `static`. Usage: build.sh TARGET DIRECTORY kvd|kvcli
 set -euo pipefail
 cargo=${CARGO:-cargo}
 
 "$cargo" fetch --locked --target "$1"
-# Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom. Both kinds share one profile, so they
-# need the same code.
-flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "${@:4}")
+# Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom.
+flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd")
 if [ "$(basename "$2")" = static ]; then
     flags+=(-Ctarget-feature=+crt-static)
 fi

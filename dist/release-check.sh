@@ -74,7 +74,6 @@ stage portable "make test-portable" "$RUST_TESTS mk/platforms.mk mk/test.sh READ
 stage macos "make check-macos" "$PROGRAMS mk/platforms.mk dist/cc-macos.sh"
 stage arm64 "make test-arm64" "$PROGRAMS mk/platforms.mk dist/try-arm64.sh dist/main-job.sh"
 
-stage profile "make profile" "$PROGRAMS $HARNESS mk/release.mk dist/build.sh bench tools/kvd-bench :!bench/results"
 stage release "make release" "$EVERYTHING"
 # A clone that has only the record of the previous stage must build the release itself.
 stage test-release "make release test-release" "$EVERYTHING"

@@ -22,7 +22,6 @@ bench-list:
 	@echo '  KVD_BENCH=FILE   Use this load generator, instead of building it'
 	@echo '  TRIALS=FILE      Use this kvd-trials, instead of building it'
 	@echo '  BASELINE=DIR     Compare with the earlier kvd in DIR'
-	@echo '  RELEASE=DIR      Also run the application mixes on the profile-guided kvd in DIR'
 	@echo '  PEERS=DIR        Add the builds in DIR/*/bin; the newest Valkey and Redis are used'
 	@echo '  ONLY=A,B         Select parts'
 	@echo '  ROUNDS=N         Set the number of rounds'
@@ -46,7 +45,7 @@ bench_output = $(if $(filter-out $2,$(bench_parts))$(ROUNDS)$(ARGS),,--output be
 
 bench-commands: has-test-packages kvd-bench $(RELEASE_BUILD) #: Compare every data command, the steps at thresholds and five application mixes (or ONLY=hset,steps,mixes) with Valkey and Redis; takes 7 minutes for each of ROUNDS=3
 	$(call benchmark,commands) $(bench_generator) $(bench_peers) $(bench_rounds) $(bench_only) \
-		$(addprefix --release=,$(RELEASE)) $(call bench_output,commands.json,commands steps mixes)
+		$(call bench_output,commands.json,commands steps mixes)
 
 # The published table needs a baseline.
 bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or ONLY=central) against their targets, beside Valkey, Redis, fasthttp, a floor and BASELINE; takes 2 minutes for each of ROUNDS=5

@@ -1,6 +1,6 @@
 # Builds and tests of release artifacts.
 
-.PHONY: always profile dist deb image release test-release test-reproducible test-sources release-check uninstall
+.PHONY: dist deb image release test-release test-reproducible test-sources release-check uninstall
 
 # Static binaries run on any Linux. The image is built from their archive. The package has the same files, but its binaries use the
 # system's C library, with its name services and its security updates.
@@ -9,42 +9,14 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := $(TARGET_DIR)/dist
 PACKED := $(DIST)/kvd-$(VERSION)-$(shell uname -m)-linux
 
-# Releases use profile-guided optimization. No two training runs count the same, so each release includes its profile, and
-# PROFDATA names the profile of a release that is to be rebuilt. The profile describes only kvd, and would make kvcli larger.
-PGO := $(abspath $(TARGET_DIR)/pgo)
-PROFDATA ?= $(PGO)/kvd.profdata
-
-# llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
-LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata)),$(call program,llvm-profdata))
-
 # Each subdirectory has the programs of one kind of build.
 BUILDS := $(TARGET_DIR)/dist-builds
-INSTRUMENTED := $(BUILDS)/instrumented
-
-# Instrumentation keeps unused functions, and some of those in nix need versioned symbols that the static C library lacks, so this
-# binary is dynamic. The recipe always runs, but changes the file only if cargo has built another binary.
-$(INSTRUMENTED)/kvd: always
-	bash dist/build.sh $(TRIPLE) $(INSTRUMENTED) kvd -Cprofile-generate=$(PGO)/counts
-
-# A new profile makes cargo compile everything again, so the profile is recorded only if the server or its training has changed.
-$(PGO)/kvd.profdata: $(INSTRUMENTED)/kvd bench/commands.py bench/training.py $(wildcard bench/workloads/*.py) | kvd-bench
-	$(LLVM_PROFDATA) --version >/dev/null
-	rm -rf $@ $(PGO)/counts $(PGO)/data
-	$(PYTHON) bench/commands.py $(bench_generator) --kvd-only --only commands mixes --rounds 1 \
-		--bin-dir $(INSTRUMENTED) --work $(PGO)/data >/dev/null
-	$(PYTHON) bench/training.py --bin-dir $(INSTRUMENTED) --work $(PGO)/data
-	$(LLVM_PROFDATA) merge --output $@.new $(PGO)/counts
-	mv $@.new $@
-
-profile: $(PGO)/kvd.profdata
 
 # Builds static binaries, and packs them with everything that `make install` installs.
-dist: $(if $(filter file,$(origin PROFDATA)),profile)
-	install -D --compare -m 644 $(PROFDATA) $(PGO)/used.profdata
-	bash dist/build.sh $(TRIPLE) $(BUILDS)/static kvd -Cprofile-use=$(PGO)/used.profdata
+dist:
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/static kvd
 	bash dist/build.sh $(TRIPLE) $(BUILDS)/static kvcli
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
-	install -D -m 644 $(PGO)/used.profdata $(PACKED).profdata
 	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(BUILDS)/static PREFIX=/usr/local DESTDIR=$(PACKED).root
 	mv $(PACKED).root/usr/local $(PACKED)
 	rm -r $(PACKED).root
@@ -65,7 +37,7 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	rm -r $(PACKED)
 
 deb: has-dh dist
-	bash dist/build.sh $(TRIPLE) $(BUILDS)/dynamic kvd -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) $(BUILDS)/dynamic kvd
 	bash dist/build.sh $(TRIPLE) $(BUILDS)/dynamic kvcli
 	bash dist/deb.sh $(PACKED).tar.gz $(BUILDS)/dynamic
 
@@ -82,7 +54,7 @@ test-release: has-debootstrap has-lintian has-systemd-nspawn ## Test the built r
 	for image in $(wildcard $(DIST)/kvd-*-image.tar); do bash dist/try-image.sh $$image || exit; done
 
 test-reproducible: release ## Rebuild the last commit in another directory and compare the releases; takes half an hour
-	bash dist/again.sh $(DIST)/SHA256SUMS $(PACKED).profdata
+	bash dist/again.sh $(DIST)/SHA256SUMS
 
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh

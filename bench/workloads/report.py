@@ -14,10 +14,6 @@ CPU_RATIO_MAX = 1.3
 DISK_FACTOR_MAX = 3
 DISK_ALLOWANCE_BYTES = 100
 
-# The name of the profile-guided build, which `commands.py --release` adds to the mixes.
-RELEASE = "kvd release"
-BUILDS = {"kvd": "make build", RELEASE: "make release"}
-
 # The cases that the chart and the manual show, by their labels there.
 EXAMPLES = {
     "GET": "GET: 20,000 x string of 64 B",
@@ -55,8 +51,8 @@ class Row:
     def better_peer(self, metric: str) -> list[float]:
         return [min(results) for results in zip(*driver.alternatives(self.sides(metric)), strict=True)]
 
-    def ratio(self, metric: str, build: str = "kvd") -> driver.Ratio:
-        return driver.peer_ratio(self.sides(metric), build)
+    def ratio(self, metric: str) -> driver.Ratio:
+        return driver.peer_ratio(self.sides(metric))
 
     def disk_share(self) -> float:
         """Returns kvd's disk bytes divided by the limit of the summary."""
@@ -151,20 +147,14 @@ def commands_report(part: driver.Part) -> str:
     return "\n".join(block for block in blocks if block)
 
 
-def builds(part: driver.Part) -> list[str]:
-    """Returns the builds of kvd with which the mixes were measured."""
-    return [name for name in BUILDS if name in part["versions"]]
-
-
 def mixes_report(part: driver.Part) -> str:
     servers = list(part["versions"])
     lines = []
     for name, row in from_json(part).items():
         metrics = PACED_METRICS if name.endswith(RATE_SUFFIX) else BUSY_METRICS
         for metric, label in metrics.items():
-            ratios = [row.ratio(metric, build) for build in builds(part)]
             medians = [median_cell(row.values(server, metric)) for server in servers]
-            lines.append([f"{name}: {label}", *ratios, *medians])
+            lines.append([f"{name}: {label}", row.ratio(metric), *medians])
 
-    header = ["Mix", *(f"{build} / better peer" for build in builds(part)), *servers]
+    header = ["Mix", "kvd / better peer", *servers]
     return f"{driver.setup_line(part)}\n{driver.table(header, lines)}"

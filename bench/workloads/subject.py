@@ -52,9 +52,6 @@ class Subject(Store):
         is_secure: bool = False,
     ) -> None:
         super().__init__(lab, program, cores=cores, takes_snapshots=takes_snapshots, is_secure=is_secure)
-        if not self.peer:
-            # An instrumented build writes its profile only if it stops gracefully.
-            lab.cleanup.callback(self.stop)
 
         self.control = self.add_client(lab.cleanup)
         self.connections = [self.add_client(lab.cleanup) for _ in range(connections)]

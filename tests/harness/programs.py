@@ -7,7 +7,6 @@ This module needs only Python's standard library, because it also installs the e
 import fcntl
 import functools
 import os
-import re
 import shutil
 import sys
 from collections.abc import Callable, Iterator
@@ -31,24 +30,20 @@ NODE_VERSION_MIN = 26
 
 @dataclass(frozen=True)
 class Conda:
-    """Pinned packages of conda-forge. `{llvm}` stands for the major version of the compiler's LLVM."""
+    """Pinned packages of conda-forge."""
 
     packages: str
     # The name of the program's file, if it differs from its name in the table.
     command: str = ""
 
     def install(self, name: str) -> Path:
-        packages = self.packages
-        if "{llvm}" in packages:
-            packages = packages.format(llvm=re.findall(r"LLVM version: (\d+)", output("rustc", "-vV"))[0])
-
         def create(directory: Path) -> None:
-            expect(shutil.which("micromamba"), f"micromamba is missing: install it, so that it can install {packages}")
+            expect(shutil.which("micromamba"), f"micromamba is missing: install it, so that it can install {self.packages}")
             options = ["--quiet", "--yes", "--prefix", directory, "--channel", "conda-forge"]
-            output("micromamba", "create", *options, *packages.split(), timeout_s=None)
+            output("micromamba", "create", *options, *self.packages.split(), timeout_s=None)
 
-        directory = PROGRAMS_DIR / packages.split()[0].replace("=", "-")
-        return install_once(directory, packages, create) / "bin" / (self.command or name)
+        directory = PROGRAMS_DIR / self.packages.split()[0].replace("=", "-")
+        return install_once(directory, self.packages, create) / "bin" / (self.command or name)
 
 
 @dataclass(frozen=True)
@@ -212,7 +207,6 @@ PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
     "cargo-deny": Conda("cargo-deny=0.19.0"),
     "valgrind": Debian("valgrind"),
     # Releases and other platforms.
-    "llvm-profdata": Conda("llvm-tools={llvm}"),
     "dh": Debian("debhelper"),
     "podman": Debian("podman"),
     "debootstrap": Debian("debootstrap"),
