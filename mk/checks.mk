@@ -1,6 +1,6 @@
 # Checks of the dependencies, and of everything that is not Rust.
 
-.PHONY: check-dependencies check-scripts check-python check-shell check-javascript check-chart check-release-stages
+.PHONY: check-dependencies check-scripts check-python check-shell check-javascript check-chart
 
 # The default database of cargo-deny.
 ADVISORY_DATABASE := https://github.com/RustSec/advisory-db
@@ -23,7 +23,7 @@ UNCHECKED := .ci/run \
 # $(call scripts,PATTERNS) returns the files that git tracks or does not ignore, so a new file needs no entry in any list.
 scripts = $(filter-out $(UNCHECKED) tests/compat/%,$(wildcard $(shell git ls-files --cached --others --exclude-standard $1)))
 
-check-scripts: check-python check-shell check-javascript check-chart check-release-stages ## Lint and type-check all Python, JavaScript and shell files, the Helm chart and the GitHub workflow
+check-scripts: check-python check-shell check-javascript check-chart ## Lint and type-check all Python, JavaScript and shell files, the Helm chart and the GitHub workflow
 
 # The types of these files are checked by their test, which generates the clients that they import.
 SCENARIOS := tests/examples/clients
@@ -56,6 +56,3 @@ check-javascript: has-console-packages has-example-packages has-test-packages
 # Lints the chart in each mode, checks what it renders, and validates the Compose file.
 check-chart:
 	$(PYTHON) -m pytest tests/deploy/test_manifests.py
-
-check-release-stages:
-	$(PYTHON) -m pytest tests/deploy/test_release_check.py

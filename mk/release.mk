@@ -1,6 +1,6 @@
 # Builds and tests of release artifacts.
 
-.PHONY: dist deb image release test-release test-reproducible test-sources release-check uninstall
+.PHONY: dist deb image release test-release test-reproducible test-sources ci release-check uninstall
 
 # Static binaries run on any Linux. The image is built from their archive. The package has the same files, but its binaries use the
 # system's C library, with its name services and its security updates.
@@ -59,8 +59,25 @@ test-reproducible: release ## Rebuild the last commit in another directory and c
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh
 
-release-check: ## Run CI in a fresh clone and the long tests, then build and test the release; skips the stages that have passed, or runs only STAGES=NAME; needs root
-	MAKEFLAGS= CARGO_TARGET_DIR=$(TARGET_DIR) bash dist/release-check.sh $(STAGES)
+# With KVD_TEST_ALL, a test that lacks a privilege fails, instead of passing with a notice.
+ci: ## Run all parts of .ci/run, including the extended checks
+	env -u MAKELEVEL KVD_TEST_ALL=1 .ci/run checks tests suites readme extended
+
+# The check runs in a clone, so that neither ignored files nor later edits can affect it. The clone inherits no options of make.
+RELEASE_CHECKS := ci budgets cluster-faults cluster-upgrade test-libraries test-chart test-sources release test-release
+RELEASE_CLONE := $(TARGET_DIR)/release-check
+
+release-check: ## Test the last commit in a fresh clone, and build and test its release; stops at the first failure; needs root
+	@changes=$$(git status --porcelain) || exit; \
+		[ -z "$$changes" ] || { echo "$$changes"; echo "make release-check tests one commit: commit or stash these changes"; exit 1; }
+	@[ -n "$(IS_ROOT)" ] || { echo "make release-check tests the package and the chart: run it as root"; exit 1; }
+	rm -rf $(RELEASE_CLONE)
+	git clone --quiet . $(RELEASE_CLONE)
+	@unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR; for target in $(RELEASE_CHECKS); do \
+		echo "== make $$target"; \
+		make --no-print-directory -C $(RELEASE_CLONE) $$target || exit; \
+	done
+	@echo "commit $$(git -C $(RELEASE_CLONE) rev-parse --short HEAD) has passed, and its release is in $(RELEASE_CLONE)/target/dist"
 
 uninstall: ## Remove what `make install` installed
 	rm -f $(DESTDIR)$(PREFIX)/bin/kvd $(DESTDIR)$(PREFIX)/bin/kvcli $(DESTDIR)$(PREFIX)/lib/systemd/system/kvd.service
