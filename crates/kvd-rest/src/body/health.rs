@@ -65,10 +65,6 @@ impl HealthAlarm {
     /// The alarm code for a Raft group that has no leader, as seen from the responding member.
     pub const NO_LEADER: &str = "no-leader";
 
-    /// The alarm code for a Raft group whose leader runs a version of kvd that cannot report its health. `copies` and
-    /// `tolerated_failures` are then lower bounds.
-    pub const OLD_VERSION: &str = "old-version";
-
     /// The alarm code for a zone whose loss would take away a quorum.
     pub const ZONE_QUORUM: &str = "zone-quorum";
 
