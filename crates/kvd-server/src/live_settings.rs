@@ -109,10 +109,14 @@ impl LiveSettings {
         overridden.map(|setting| setting.name).collect()
     }
 
+    pub(crate) fn has_override(&self, setting: &Setting) -> bool {
+        self.overrides.contains_key(setting.name)
+    }
+
     /// Validates a value of CONFIG SET, and returns whether it changes this server's settings.
     pub(crate) fn is_change(&self, setting: &Setting, text: &str) -> Result<bool, String> {
         if text.eq_ignore_ascii_case(DEFAULT) {
-            return Ok(self.overrides.contains_key(setting.name));
+            return Ok(self.has_override(setting));
         }
 
         let mut next = self.current.clone();

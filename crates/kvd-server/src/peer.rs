@@ -98,6 +98,8 @@ pub(crate) async fn serve(
             Ok(rpc::serve(incoming, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
         }
         Purpose::Rest(client) => {
+            // A connection without a term may only read, or change this member. It comes from a member that reports on the
+            // others, or from one of 0.6 that has not applied its feature level and must send its writes again.
             let term = client.term.or(Some(EXPIRED_TERM));
             let client = Client { term, ..client };
             let stream = Box::pin(Stream::from_tls(incoming, member.links().acceptor(), &timer)).await?;

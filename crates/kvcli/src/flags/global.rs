@@ -70,7 +70,7 @@ pub(crate) struct Global {
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
 
-    /// Delete keys or revoke tokens without asking, and accept input that looks like a mistake
+    /// Delete keys or revoke tokens without asking, and accept ambiguous input
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) yes: bool,
 }

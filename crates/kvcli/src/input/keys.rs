@@ -33,7 +33,7 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
     Ok(keys)
 }
 
-/// Like [`keys`], but also doubts an argument that looks like a pattern, because deleting a missing key is no error.
+/// Like [`keys`], but also doubts an argument that looks like a pattern, because deleting a missing key is not an error.
 pub(crate) fn keys_to_delete(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'static>>, Failure> {
     if let Some(word) = arguments.words.0.iter().find(|word| word.form == ArgKind::Keys && word.text.contains(&b'*')) {
         files.doubts.push(format!(

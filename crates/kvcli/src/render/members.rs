@@ -11,7 +11,7 @@ use crate::escape::escape;
 const INTEGER_SCORE_MAX: f64 = (i64::MAX / 2) as f64;
 
 /// Formats a score with the digits of the server's ZSCORE. The server uses an exponent for some scores, such as timestamps with
-/// microseconds, that scripts for earlier versions of kvcli expect without one.
+/// microseconds, which kvcli prints without one.
 fn score_text(score: f64) -> String {
     if score.fract() == 0.0 && score.abs() <= INTEGER_SCORE_MAX {
         (score as i64).to_string()

@@ -115,7 +115,7 @@ pub(super) fn export_refused(error: Error) -> Failure {
         }
         // A server of version 0.6 cannot export libraries. Delete this arm in 0.8.
         Some(StatusCode::BAD_REQUEST) if error.to_string().contains("libraries") => {
-            "to export function libraries, upgrade the server, or use `kvcli backup create`"
+            "to export function libraries, upgrade the server, or use `kvcli backup create`; for only the keys, add --db N"
         }
         _ => return error.into(),
     };

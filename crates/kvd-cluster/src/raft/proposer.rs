@@ -60,7 +60,7 @@ fn commit_timeout(proposals: &[Proposal]) -> Duration {
     COMMIT_TIMEOUT + Duration::from_secs(bytes / COMMIT_BYTES_PER_SECOND)
 }
 
-/// What the leader does after a step of the proposer.
+/// The decision of the leader after a step of the proposer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[must_use]
 enum Verdict {
@@ -68,7 +68,7 @@ enum Verdict {
     StepDown,
 }
 
-/// What ends a wait while batches are in flight.
+/// The event that ends a wait while batches are in flight.
 enum Event {
     /// The oldest batch has ended.
     Finished(Finished),

@@ -135,7 +135,7 @@ impl Reads {
 
     /// Waits on a follower until every write acknowledged before this call is visible locally.
     ///
-    /// Fails with [`ClusterError::Members`] if this member is far behind or the leader is too old to provide a read index.
+    /// Fails with [`ClusterError::Members`] if this member is far behind, or the leader provides no read index.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
         if failpoint!(ReadUnconfirmed) { Ok(()) } else { self.catching_up.wait().await }
     }

@@ -21,8 +21,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_forwarded: bool,
     /// The text with which the connection can be handed back to that member.
     pub(crate) marker: Option<String>,
-    /// The term in which that member opened the connection. That member takes back
-    /// the requests and the transaction that this one has not executed.
+    /// The term in which that member opened the connection. Unexecuted requests return to that member.
     pub(crate) term: Option<u64>,
 }
 

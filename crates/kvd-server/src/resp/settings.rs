@@ -80,8 +80,6 @@ pub(crate) fn set(
 ) -> Result<ReplicatedEntries, RespError> {
     let mut entries = ReplicatedEntries::new();
     let settings = settings(server);
-    // A member replicates even a value that it has already, because the other members can be configured differently.
-    let is_replicated = server.member().is_some() && !is_in_exec;
 
     for (index, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
@@ -99,7 +97,11 @@ pub(crate) fn set(
         if let Some(setting) = Setting::with_redis_name(name) {
             let text = String::from_utf8_lossy(value);
             let is_change = server.live_settings().is_change(setting, &text).map_err(|reason| failed(&reason))?;
-            if is_change || is_replicated {
+
+            // The other members can be configured differently, and this one can be behind. MULTI cannot replicate a setting, so
+            // there an equal override is enough.
+            let is_settled = is_in_exec && server.live_settings().has_override(setting);
+            if is_change || server.member().is_some() && !is_settled {
                 entries.extend(EntryKind::Setting(setting.name).encode(Some(&text)));
             }
         } else if current.as_bytes() != *value {

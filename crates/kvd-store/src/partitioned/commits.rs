@@ -79,8 +79,8 @@ pub enum Polled {
     /// The next commit is no longer retained. Contains the oldest revision that is, and the timelines.
     #[n(1)]
     Gone(#[n(0)] u64, #[n(1)] Option<Vec<(u64, u32)>>),
-    /// Change records and the new position, in response to `as_import`. A node of 0.6 rejects `Events` there. Delete this
-    /// variant in 0.8.
+    /// Change records and the new position, in response to `as_import`. A node of 0.6 rejects `Events` there. Stop sending
+    /// this variant in 0.8, and delete it in 0.9.
     #[n(2)]
     Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
 }

@@ -1,9 +1,7 @@
 //! Derives the keys that authenticate cluster members from the cluster secret file.
 //!
-//! Older versions use the file's raw bytes as the key, including any byte order mark. A member therefore uses the raw
-//! bytes as its primary key, and the normalized text as an alternate key. Copies of a secret then match even if an
-//! editor has changed the byte order mark or the line endings, and a cluster whose members all have the same file can
-//! be upgraded one member at a time.
+//! The file's raw bytes are the primary key, so a binary secret stays exact. The normalized text is an alternate key, so copies
+//! of a secret match even if an editor has changed the byte order mark or the line endings.
 
 use std::fs;
 use std::io::ErrorKind;

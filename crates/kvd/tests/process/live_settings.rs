@@ -153,13 +153,13 @@ fn reload_names_each_edit_that_the_cluster_overrides() {
 fn a_member_replicates_a_value_that_its_configuration_has_already() {
     let mut nodes = Nodes::unpartitioned_with(1, &["--set=resp.notify=Ex"]);
     let mut connection = RespConnection::open(nodes[0].resp_address());
-    for (events, expected) in [("Ex", "OK"), ("Kg", "outside of MULTI")] {
+    for expected in ["outside of MULTI", "OK"] {
         connection.run_line("MULTI");
-        connection.run_line(&format!("CONFIG SET notify-keyspace-events {events}"));
+        connection.run_line("CONFIG SET notify-keyspace-events Ex");
         let reply = connection.run_line("EXEC");
         assert!(reply.contains(expected), "{reply}");
+        assert_eq!(connection.run_line("CONFIG SET notify-keyspace-events Ex"), "OK");
     }
-    assert_eq!(connection.run_line("CONFIG SET notify-keyspace-events Ex"), "OK");
 
     nodes[0].stop();
     nodes[0].launch_mut().args.push("--set=resp.notify=Kg".into());

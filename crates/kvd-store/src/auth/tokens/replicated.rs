@@ -13,8 +13,8 @@ use super::file::{check_name, parse_tokens, to_text};
 use super::secret::{Hash, hash_secret};
 use super::{Token, Tokens};
 
-/// The first line of an imported token's replicated text. It is a comment because older members reject unknown fields.
-/// Restrictions must be fields instead, so that an older member ignores the whole token.
+/// The first line of an imported token's replicated text. A new restriction must be a field instead of such a
+/// comment, so that a member of the previous release ignores the whole token.
 const IMPORTED: &str = "# imported\n";
 
 /// The number of revocations that are recorded for one name. A further one displaces the oldest.
