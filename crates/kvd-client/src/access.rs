@@ -5,7 +5,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Uri};
 use kvd_rest::access::{AccessBody, AccessKind};
 
-use crate::transport::Outgoing;
+use crate::exchange::Outgoing;
 use crate::{Client, Error, answer, request};
 
 const ROUTE: &str = "/v1/admin/access";

@@ -5,7 +5,7 @@ use kvd_rest::activity::{PopularAnswer, SamplesAnswer, SlowAnswer};
 use kvd_rest::clients::ClientsAnswer;
 use serde::de::DeserializeOwned;
 
-use crate::transport::Outgoing;
+use crate::exchange::Outgoing;
 use crate::{Client, Error, answer, request};
 
 impl Client {

@@ -11,7 +11,7 @@ use kvd_rest::body::{
 use kvd_rest::problem::Problem;
 use kvd_types::{ContentType, Etag, Revision};
 
-use crate::transport::Incoming;
+use crate::exchange::Incoming;
 
 const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
 const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");

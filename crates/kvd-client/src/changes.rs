@@ -9,8 +9,8 @@ use kvd_rest::watch::{Filter, Watch};
 use kvd_types::Key;
 
 use crate::cursor::{Content, Cursor};
+use crate::exchange::Outgoing;
 use crate::stream::EventStream;
-use crate::transport::Outgoing;
 use crate::{Client, Error, Position, Reads, verbs};
 
 /// A stream of commits; see [`Client::changes`].

@@ -21,12 +21,13 @@ use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
 
 use crate::answer::{self, ResponseError};
 use crate::error::Cause;
+use crate::exchange::{Incoming, Outgoing};
 use crate::members::Members;
 use crate::opening::Openings;
 use crate::request::{self, OneKey};
 use crate::scope::Scope;
 use crate::server_version::INFO_PATH;
-use crate::transport::{Incoming, Outgoing, Upload};
+use crate::transport::Upload;
 use crate::{Deleted, Error, ListOptions, RevisionLog, Value, Written, verbs};
 
 /// An async client for a standalone server or a cluster. Clones are cheap and share their connections.

@@ -4,7 +4,7 @@ use kvd_rest::body::NoBatchForm;
 use kvd_rest::database::{self, Selection};
 use kvd_types::{Command, Database, UnknownDatabase};
 
-use crate::transport::Outgoing;
+use crate::exchange::Outgoing;
 use crate::{Client, Error, request};
 
 impl Client {

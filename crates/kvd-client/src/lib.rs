@@ -135,6 +135,7 @@ mod connector;
 mod cursor;
 mod database;
 mod error;
+mod exchange;
 mod files;
 mod functions;
 mod initial;

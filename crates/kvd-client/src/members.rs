@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::address::Address;
 use crate::error::TRANSIENT_CODES;
-use crate::transport::{Incoming, Outgoing, Transport, Upload};
+use crate::exchange::{Incoming, Outgoing};
+use crate::transport::{Transport, Upload};
 use crate::{Error, answer, probe};
 
 /// A server that has not responded for this long is probed before it gets a request.

@@ -9,7 +9,7 @@ use kvd_rest::redis::{
 };
 
 use crate::answer::{self, ResponseError};
-use crate::transport::{Incoming, Outgoing};
+use crate::exchange::{Incoming, Outgoing};
 use crate::{Client, Error, request};
 
 impl Client {

@@ -12,7 +12,7 @@ use kvd_rest::{condition, query, ttl};
 use kvd_types::{Command, Condition, Delete, Key, ListValues, Set, Ttl};
 
 use crate::Error;
-use crate::transport::Outgoing;
+use crate::exchange::Outgoing;
 
 /// The encoding of batch bodies. CBOR carries binary values without escaping them.
 pub(crate) const BATCH_FORMAT: Format = Format::Cbor;

@@ -13,7 +13,7 @@ use kvd_rest::access::KVD_WRITER;
 use kvd_rest::body::{InfoAnswer, Message as _};
 
 use crate::address::Address;
-use crate::transport::Incoming;
+use crate::exchange::Incoming;
 use crate::{Error, answer};
 
 /// The major and minor version of the oldest supported server.

@@ -3,8 +3,8 @@
 use http::Method;
 use kvd_rest::redis::{Delivery, Subscription};
 
+use crate::exchange::Outgoing;
 use crate::stream::{EventStream, Opened, Source};
-use crate::transport::Outgoing;
 use crate::{Client, Error, request};
 
 /// A subscription to channels or patterns. It connects in the background, and later requests of its client wait for that.

@@ -5,7 +5,7 @@ use http::{Method, Uri};
 use kvd_rest::authorization::UNCONFIRMED;
 use kvd_rest::query::push_key;
 
-use crate::transport::Outgoing;
+use crate::exchange::Outgoing;
 use crate::{Client, Error, answer, request};
 
 const ROUTE: &str = "/v1/admin/tokens";

@@ -8,19 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body;
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::rt::TokioExecutor;
-use kvd_rest::queue;
-use kvd_rest::request::RequestHead;
 use tokio::time::Instant;
 
 use crate::address::Address;
 use crate::connector::Connector;
 use crate::error::{Cause, ConfigMismatch};
+use crate::exchange::{Incoming, Outgoing};
 use crate::progress::{Progress, TrackedBody};
 use crate::server_version::{self, INFO_PATH, ServerVersion};
 use crate::{Error, request, tls};
@@ -39,35 +38,6 @@ pub(crate) enum RequestTimeout {
     Total(Duration),
     /// Limits the time in which no data is transferred.
     Idle(Duration),
-}
-
-/// An HTTP request, with a flag that marks writes.
-#[derive(Clone, Debug)]
-pub(crate) struct Outgoing {
-    pub(crate) request: Request<Bytes>,
-    pub(crate) is_write: bool,
-}
-
-impl Outgoing {
-    /// Returns how long the request asks the server to wait, if it is a pop that does.
-    pub(crate) fn wait(&self) -> Option<Duration> {
-        RequestHead::of_request(&self.request).requested_wait()
-    }
-
-    /// Returns a copy of a pop that waits only for `remaining`.
-    pub(crate) fn with_wait(&self, remaining: Duration) -> Outgoing {
-        let (mut head, body) = self.request.clone().into_parts();
-        queue::shorten_wait(&mut head.uri, &mut head.headers, remaining);
-        Outgoing { request: Request::from_parts(head, body), is_write: self.is_write }
-    }
-}
-
-/// A fully buffered HTTP response.
-#[derive(Debug)]
-pub(crate) struct Incoming {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
 }
 
 /// A streamed request body.

@@ -9,8 +9,8 @@ use kvd_rest::collections::{Amount, End, Member, MemberWrite, Step, ValueType};
 use kvd_rest::database;
 use kvd_types::{Check, Command, Condition, Delete, ExpiryCondition, Key, KeyTooLong, Modify, Rule, Set, Ttl};
 
+use crate::exchange::Outgoing;
 use crate::request::{self, BATCH_FORMAT};
-use crate::transport::Outgoing;
 use crate::{Client, Error};
 
 /// A one-shot transaction: a list of operations that are applied atomically at one revision, optionally guarded by

@@ -15,8 +15,8 @@ use kvd_rest::{condition, query, ttl};
 use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Revision, Rule, Ttl};
 
 use crate::Error;
+use crate::exchange::Outgoing;
 use crate::request::{BATCH_FORMAT, OneKey, asking, bodiless, many, post};
-use crate::transport::Outgoing;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 

@@ -122,7 +122,7 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
                     if sets.iter().all(|set| set.key != key) {
                         let len = [0, 10, 300, 20_000][random.random_range(0..4)];
                         let ttl = [Ttl::None, Ttl::Ms(random.random_range(1..50))][random.random_range(0..2)];
-                        // The watchers rebuild the store from puts and deletes. A content type keeps a large string from being paged.
+                        // The watchers apply only puts and deletes, so a content type keeps a large string from being paged.
                         let content_type = (len > 300).then(|| ContentType::new(b"text/plain").unwrap());
                         sets.push(Set { ttl, content_type, ..Set::new(key, vec![random.random::<u8>(); len]) });
                     }

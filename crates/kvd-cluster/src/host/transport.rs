@@ -1,8 +1,8 @@
 //! Carries the Raft messages of all partitions over three connections to each other node. Messages that are ready at the same
 //! time share a packet.
 //!
-//! The rules of [`PeerPool`](crate::PeerPool) still apply. Each group has a bounded number of requests of each kind in flight, which
-//! arrive in order. A timeout closes neither the connection nor the attempt to open it.
+//! The rules of [`PeerPool`](crate::PeerPool) still apply. Each group has a bounded number of requests of each kind in
+//! flight, which arrive in order. A timeout closes neither the connection nor the attempt to open it.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

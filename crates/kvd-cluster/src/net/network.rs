@@ -33,8 +33,8 @@ use crate::runtime::offload::offload_if_large;
 /// The slowest link that is supported: 1 MiB a second.
 const LINK_BYTES_PER_MS: usize = 1 << 10;
 
-/// The timeout of a request to fetch a snapshot. The follower responds without waiting for the end of its download, but the request
-/// can queue behind the large entries of other partitions.
+/// The timeout of a request to fetch a snapshot. The follower responds without waiting for the end of its download, but the
+/// request can queue behind the large entries of other partitions.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
