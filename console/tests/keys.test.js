@@ -48,7 +48,8 @@ test("unusual keys are created, found, saved and copied for kvcli unchanged", as
       if (!escaped) continue;
       await button(page, "Copy").click();
       await sees(page, "Copied.");
-      assert.equal(String(await server.kvcli("get", await page.evaluate(() => navigator.clipboard.readText()))), "saved");
+      const copied = await page.evaluate(() => navigator.clipboard.readText());
+      assert.equal(String(await server.kvcli("get", "--escapes", copied)), "saved");
     }
     assert.equal((await server.json("stats")).keys, cases.length);
     assert.equal(await page.locator("img").count(), 0);
