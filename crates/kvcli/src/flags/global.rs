@@ -8,9 +8,9 @@ use kvd_rest::database::Selection;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
-    /// The server: http://HOST:PORT[/PATH], https://HOST[:PORT][/PATH], HOST:PORT or unix:///PATH; separate cluster
-    /// members with commas [default: $KVD_URL, then `listen` in kvd.toml, then the URL saved by `kvcli login`, then
-    /// http://127.0.0.1:7480]
+    /// The server: http://HOST:PORT[/PATH], https://HOST[/PATH] with an optional port, HOST:PORT or unix:///PATH;
+    /// separate cluster members with commas [default: $KVD_URL, then `listen` in kvd.toml, then the URL saved by `kvcli
+    /// login`, then http://127.0.0.1:7480]
     #[arg(long, global = true, value_name = "URL", help_heading = "Global options")]
     pub(crate) url: Option<String>,
 
