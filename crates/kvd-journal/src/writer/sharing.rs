@@ -39,8 +39,8 @@ impl Unshared {
 }
 
 impl Writer {
-    /// Lets later appends go through the shared journal. The segment records this, so that recovery can tell whether it needs a
-    /// shared journal that is missing or damaged. Panics unless this is a Raft log.
+    /// Lets later appends go through the shared journal. The segment's header records this, because recovery of an unmarked
+    /// segment does not depend on the shared journal. Panics unless this is a Raft log.
     ///
     /// Does nothing while a full disk prevents writes. After a [transient](Error::is_transient) error, it can be repeated.
     pub fn start_sharing(&mut self) -> Result<(), Error> {
