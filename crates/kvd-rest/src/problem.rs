@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::header::{ACCEPT_ENCODING, ALLOW, CONNECTION, CONTENT_RANGE, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use kvd_types::{Epoch, Etag, Key, Limit, LimitExceeded, Revision};
+use kvd_types::{Etag, Key, Limit, LimitExceeded, Revision};
 
 use super::code::{
     BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, COMMAND_FAILED, Code, DISK_FULL_NOT_READY, FORBIDDEN, INTERNAL,
@@ -13,7 +13,6 @@ use super::code::{
     REQUEST_TIMEOUT, SNAPSHOT_TOO_OLD, TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY,
     UNAUTHENTICATED, UNEXPECTED_BODY, UNHEALTHY, UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
 };
-use super::etag::epoch_text;
 use super::store::KVD_REVISION;
 
 /// An error response (RFC 9457 problem details).
@@ -65,18 +64,10 @@ pub struct ItemProblem {
     pub have: Option<Option<Etag>>,
 }
 
-/// Formats the ID of a worker's failed request. `epoch` is `None` while the store is loading. Every cache miss needs an ID, so
-/// this function avoids `std::fmt`.
-pub fn request_id(epoch: Option<Epoch>, worker: usize, number: u64) -> String {
-    let mut id = Vec::with_capacity(40);
-    match epoch {
-        Some(epoch) => id.extend_from_slice(&epoch_text(epoch)),
-        None => id.extend_from_slice(b"loading-"),
-    }
-    id.extend_from_slice(itoa::Buffer::new().format(worker).as_bytes());
-    id.push(b'-');
-    id.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-    String::from_utf8(id).expect("the parts are ASCII")
+/// Formats the ID of a worker's failed request. `prefix` must be unique to the worker, across servers and restarts. Every cache
+/// miss needs an ID, so this function avoids `std::fmt`.
+pub fn request_id(prefix: &str, number: u64) -> String {
+    [prefix, itoa::Buffer::new().format(number)].concat()
 }
 
 impl Problem {
@@ -420,7 +411,7 @@ impl Problem {
         self.0.retryable
     }
 
-    /// Returns the ID of the request in the server's log. It is set only on a problem decoded from a response.
+    /// Returns the unique ID of the request. It is set only on a problem decoded from a response.
     pub fn request_id(&self) -> Option<&str> {
         self.0.request_id.as_deref()
     }

@@ -215,6 +215,7 @@ async fn load_store<'s>(
     server.change_settings(|_| {});
     server.save_overrides_or_warn();
     backend.start_threads(&backend.config)?;
+    info!(prefix = %server.request_id_prefix, "chose the prefix of request IDs");
     Ok(Some(backend))
 }
 

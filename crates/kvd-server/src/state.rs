@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use kvd_backup::Schedule;
 use kvd_cluster::ReplicatedEntries;
@@ -74,6 +75,8 @@ pub(crate) struct ServerState {
     pub(crate) waiting_pops: Connections,
     pub(crate) activity: Arc<Activity>,
     pub(crate) started: Instant,
+    /// The first part of all request IDs, which is chosen at random at each start.
+    pub(crate) request_id_prefix: String,
     state: AtomicU8,
     pub(crate) reload_requests: UnboundedSender<ReloadResponder>,
     /// Notified when a client requests a shutdown.
@@ -97,6 +100,8 @@ pub(crate) struct WorkerState {
     store: OnceCell<Store>,
     /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
+    /// The part of those IDs that precedes the number.
+    request_id_prefix: String,
 }
 
 /// The server's state as reported to readiness probes.
@@ -121,6 +126,7 @@ impl ServerState {
             tls.log_warnings();
         }
 
+        let random = getrandom::u64().context("cannot get random numbers from the operating system")?;
         let listen_hosts: Vec<_> = listen.iter().filter_map(Address::tcp).map(|address| address.to_string()).collect();
         Ok(ServerState {
             backend: SetOnce::new(),
@@ -149,6 +155,7 @@ impl ServerState {
             waiting_pops: Connections::default(),
             activity: Arc::new(Activity::new(config)),
             started: Instant::now(),
+            request_id_prefix: format!("{random:016x}"),
             state: AtomicU8::new(State::Loading as u8),
             reload_requests,
             stop_requests: Notify::new(),
@@ -327,6 +334,7 @@ impl WorkerState {
             allowance: Arc::default(),
             store: OnceCell::new(),
             problems: Cell::new(0),
+            request_id_prefix: format!("{}-{index}-", server.request_id_prefix),
         }
     }
 
@@ -344,9 +352,9 @@ impl WorkerState {
         Some(self.store.get_or_init(|| Store::new(self.index, connections, backend, &self.auth)))
     }
 
-    /// Returns a unique ID for an error response, which also identifies the error in the server's log.
+    /// Returns an ID for an error response that is unique across servers and restarts.
     pub(crate) fn next_problem_id(&self) -> String {
         self.problems.update(|number| number + 1);
-        problem::request_id(self.store().map(Store::epoch), self.index, self.problems.get())
+        problem::request_id(&self.request_id_prefix, self.problems.get())
     }
 }

@@ -62,7 +62,7 @@ struct ItemWire<'a> {
     have: Option<Option<EtagText>>,
 }
 
-/// Encodes an error body. `request_id` identifies the request in the server's log.
+/// Encodes an error body.
 fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> Vec<u8> {
     encode(
         format,

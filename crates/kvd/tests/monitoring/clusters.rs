@@ -1,6 +1,8 @@
 //! Tests that each request is recorded exactly once in a cluster and in a partitioned store.
 
-use kvd_testkit::{Nodes, RawConnection, Server, resp_request};
+use std::collections::BTreeSet;
+
+use kvd_testkit::{Launch, Nodes, RawConnection, Server, resp_request};
 use rustix::process::Signal;
 
 use super::{ENDLESS, LOG_ALL, eventually, get, info, keys, logged, metrics, pipeline, resp, series};
@@ -147,4 +149,29 @@ fn the_status_shows_the_zones() {
 
     let status = kvcli(&nodes[0], &["status"]).unwrap_or_else(|unhealthy| unhealthy);
     assert!(status.contains("zones.east 1\n"), "{status}");
+}
+
+#[test]
+fn request_ids_are_unique_across_members_and_restarts() {
+    for partitions in [None, Some(2)] {
+        let mut nodes = Nodes::launched(partitions, 2, Launch::with(&["--workers", "1"]));
+        let mut ids = BTreeSet::new();
+        let mut add_ids = |server: &Server| {
+            for _ in 0..20 {
+                let response = ask(server.address(), "GET /nosuch", b"");
+                let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+                let id = problem["request_id"].as_str().unwrap();
+                assert!(ids.insert(id.to_owned()), "{id} is repeated");
+            }
+        };
+
+        add_ids(&nodes[0]);
+        add_ids(&nodes[1]);
+        nodes[1].kill();
+        nodes[1].restart();
+        add_ids(&nodes[1]);
+
+        let is_logged = |id: &&String| nodes[0].log().contains(id.split('-').next().unwrap());
+        assert_eq!(ids.iter().filter(is_logged).count(), 20, "the log names the prefix of the member's own IDs");
+    }
 }
