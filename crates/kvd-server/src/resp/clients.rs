@@ -197,7 +197,12 @@ impl Client {
 
     fn held_bytes(&self, listening: Listening) -> usize {
         let message_bytes = self.mailbox.get().map_or(0, |mailbox| mailbox.bytes());
-        self.account.as_ref().map_or(0, |account| account.held_bytes()) + message_bytes + listening.name_bytes
+        self.unshared_bytes(listening) + message_bytes
+    }
+
+    /// Returns the connection's memory without its push messages, which other connections can share.
+    fn unshared_bytes(&self, listening: Listening) -> usize {
+        self.account.as_ref().map_or(0, |account| account.held_bytes()) + listening.name_bytes
     }
 
     /// Describes the connection for `/v1/clients`, unless the leader does that.
@@ -346,6 +351,13 @@ impl Clients {
     pub(crate) fn ids(&self, is_wanted: impl Fn(Listening) -> bool) -> Vec<i64> {
         let open = locked(&self.open);
         open.iter().filter(|(_, client)| is_wanted(locked(&client.info).listening)).map(|(id, _)| *id as i64).collect()
+    }
+
+    /// Returns the memory of all connections. A message that is queued for several of them counts once.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let open = locked(&self.open);
+        let bytes: usize = open.values().map(|client| client.unshared_bytes(locked(&client.info).listening)).sum();
+        bytes as u64 + self.channels.mailboxes.message_bytes.bytes()
     }
 
     /// Returns the number of connections that wait in a blocking command.

@@ -11,8 +11,7 @@ use bytesize::ByteSize;
 use kvd_redis::Naming;
 use kvd_resp::encode::Output;
 use kvd_rest::body::StatsAnswer;
-use kvd_store::timing::SNAPSHOTS;
-use kvd_store::{Backend, CLIENTS, SnapshotRequests, SnapshotStatus, StoreInfo, heap, locked};
+use kvd_store::{Backend, SnapshotRequests, SnapshotStatus, StoreInfo, heap, locked};
 
 use super::clients::Listening;
 use super::settings::eviction_policy;
@@ -210,7 +209,7 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
         lines.field("total_system_memory_human", human(total as u64));
     }
 
-    lines.field("mem_clients_normal", CLIENTS.stats().held_bytes);
+    lines.field("mem_clients_normal", source.shared.clients.memory_bytes());
     // These fields belong to Redis's replication protocol.
     lines.zeros(&["mem_clients_slaves", "mem_replication_backlog", "mem_total_replication_buffers"]);
 
@@ -250,7 +249,7 @@ fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("rdb_bgsave_in_progress", u8::from(is_in_progress));
     lines.field("rdb_last_save_time", last.made_ms / 1_000);
     lines.field("rdb_last_bgsave_status", is_ok(last.failure.is_none()));
-    lines.field("rdb_saves", SNAPSHOTS.read().count());
+    lines.field("rdb_saves", source.statistics.snapshots);
     if let Some(stats) = &source.stats {
         lines.field("rdb_last_load_keys_loaded", stats.durability.loaded_keys);
     }

@@ -4,6 +4,7 @@
 use std::sync::Mutex;
 
 use kvd_rest::body::StatsAnswer;
+use kvd_store::timing::SNAPSHOTS;
 use kvd_store::{CLIENTS, locked};
 
 use super::clients::Clients;
@@ -16,6 +17,7 @@ pub(crate) struct Statistics {
     pub(crate) totals: Totals,
     /// The counters of INFO's Stats section, by field name.
     pub(crate) fields: Vec<(&'static str, u64)>,
+    pub(crate) snapshots: u64,
 }
 
 /// The statistics at the last CONFIG RESETSTAT.
@@ -42,7 +44,7 @@ impl Statistics {
                 ("keyspace_misses", stats.misses),
             ]);
         }
-        Statistics { totals: server.activity.totals(), fields }
+        Statistics { totals: server.activity.totals(), fields, snapshots: SNAPSHOTS.read().count() }
     }
 
     /// Returns the name and the totals of each Redis command that has been requested.
@@ -62,10 +64,14 @@ impl Baseline {
     /// Returns the increase of the counters since the baseline. They are read under the lock, so they are not older than it.
     pub(crate) fn since(&self, now: impl FnOnce() -> Statistics) -> Statistics {
         let baseline = locked(&self.0);
-        let Statistics { totals, mut fields } = now();
+        let Statistics { totals, mut fields, snapshots } = now();
         for ((_, count), (_, before)) in fields.iter_mut().zip(&baseline.fields) {
             *count = count.saturating_sub(*before);
         }
-        Statistics { totals: totals.since(&baseline.totals), fields }
+        Statistics {
+            totals: totals.since(&baseline.totals),
+            fields,
+            snapshots: snapshots.saturating_sub(baseline.snapshots),
+        }
     }
 }

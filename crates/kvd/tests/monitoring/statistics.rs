@@ -1,6 +1,6 @@
 //! Tests request counts, histograms, samples and hot keys on a standalone server.
 
-use kvd_testkit::Server;
+use kvd_testkit::{Nodes, Server};
 
 use super::{eventually, get, info, keys, metrics, pipeline, resp, series};
 use crate::rest::support::{Session, ask};
@@ -121,6 +121,52 @@ fn info_counts_snapshots_and_tracked_prefixes() {
     let all = info(connection, "all");
     let fields = ["rdb_saves", "tracking_total_prefixes", "tls_server_cert_expires_in_seconds"];
     assert_eq!(fields.map(|name| &all[name]), ["1", "3", "0"]);
+}
+
+#[test]
+fn resetstat_resets_the_count_of_snapshots() {
+    for server in [&Server::start(), &Nodes::start(2, 1)[0]] {
+        let connection = &mut resp(server);
+        for _ in 0..2 {
+            connection.run_line("SET key 1");
+            assert_eq!(connection.run_line("SAVE"), "OK");
+            assert_ne!(info(connection, "persistence")["rdb_saves"], "0");
+
+            assert_eq!(connection.run_line("CONFIG RESETSTAT"), "OK");
+            assert_eq!(info(connection, "persistence")["rdb_saves"], "0");
+        }
+        assert!(metrics(server)["kvd_snapshot_duration_seconds_count"] >= 2.0);
+    }
+}
+
+#[test]
+fn info_counts_the_memory_of_clients() {
+    for server in [&Server::start(), &Nodes::start(2, 1)[0]] {
+        let wait_for_bytes = |range: std::ops::Range<u64>| {
+            let read = || info(&mut resp(server), "memory")["mem_clients_normal"].parse().unwrap();
+            eventually(server, || range.contains(&read()).then_some(()));
+        };
+
+        let mut queuing = resp(server);
+        queuing.run_line("MULTI");
+        queuing.command(&["SET", "key", &"x".repeat(30_000)]);
+        wait_for_bytes(30_000..100_000);
+        drop(queuing);
+        wait_for_bytes(0..1);
+
+        // The subscribers do not read, and share the 24 MB of messages. Their sockets take a part of them.
+        let mut subscribers = [resp(server), resp(server), resp(server)];
+        for subscriber in &mut subscribers {
+            subscriber.run_line("SUBSCRIBE channel");
+        }
+        let mut publisher = resp(server);
+        for _ in 0..240 {
+            publisher.command(&["PUBLISH", "channel", &"x".repeat(100_000)]);
+        }
+        wait_for_bytes(10_000_000..26_000_000);
+        drop(subscribers);
+        wait_for_bytes(0..1);
+    }
 }
 
 #[test]
