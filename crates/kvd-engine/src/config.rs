@@ -28,6 +28,9 @@ pub struct Config {
     pub journal: bool,
     /// The number of bytes of recent commits retained for watches, once there is a journal or a watch. It can be
     /// exceeded by one commit, or by one chunk of the journal, and is capped at one eighth of the memory limit.
+    ///
+    /// In a [`MemoryPool`], the pool's budget applies to the commits, and this is the least that the store retains of the strings
+    /// that partial writes produce.
     pub watch_bytes: u64,
     /// The TTL of values that are set without one, in milliseconds. With `None`, they never expire.
     pub default_ttl_ms: Option<u64>,

@@ -183,7 +183,11 @@ impl Engine {
         let mut spare = SPARE.take();
         let (sealed, batches) = self.0.sequencer.seal(earlier, &mut spare, None);
         SPARE.set(spare);
-        self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
+
+        // A member keeps the batches in memory until it publishes or discards them.
+        if !self.0.durable.get().is_some_and(|journal| journal.is_member()) {
+            self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
+        }
         (sealed, batches)
     }
 

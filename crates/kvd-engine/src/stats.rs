@@ -76,7 +76,8 @@ pub struct Totals {
     pub history_bytes: u64,
     /// Memory that is unlinked but not freed yet, because a reader may still access it.
     pub retired_bytes: u64,
-    /// The size of commits queued for the journal, excluding large values shared with the store.
+    /// The size of commits that are queued for the journal or, on a member, are waiting for a quorum. It excludes large values
+    /// that are shared with the store.
     pub queue_bytes: u64,
     /// The size of the access frequency data used for eviction.
     pub frequency_bytes: u64,

@@ -29,7 +29,7 @@ use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
 use crate::memory::heap::Heap;
 use crate::memory::policy::{Eviction, MemoryPolicy};
-use crate::memory::pool::PoolAccount;
+use crate::memory::pool::{MemoryPool, PoolAccount};
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
 use crate::memory::refusal::LastRefusal;
 use crate::memory::unsettled::GcQueues;
@@ -66,7 +66,7 @@ pub(crate) struct EngineState {
     pub(crate) durable: OnceLock<Journal>,
     /// The waiting responses and the flusher's wake-up state.
     pub(crate) waiting: Waiting,
-    pub(crate) changes: ChangeFeed,
+    pub(crate) changes: Arc<ChangeFeed>,
     pub(crate) recent_strings: RecentStrings,
     pub(crate) timelines: std::sync::Mutex<Timelines>,
     /// The configured size of the change feed, before the memory limit caps it.
@@ -252,6 +252,8 @@ impl Engine {
         // The stores of a pool must evict for each other's writes.
         let is_eviction_paused =
             to_load.is_some() && config.memory_policy != MemoryPolicy::Reject && config.memory_pool.is_none();
+        let shared_budget = config.memory_pool.as_ref().map(MemoryPool::watch_budget);
+        let changes = ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max), shared_budget);
 
         let store = Arc::new(EngineState {
             indexes,
@@ -269,7 +271,7 @@ impl Engine {
             limits: config.limits,
             durable: OnceLock::new(),
             waiting: Waiting::default(),
-            changes: ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max)),
+            changes: Arc::new(changes),
             recent_strings: RecentStrings::default(),
             timelines: Default::default(),
             drain_reserve: atomic::AtomicU64::new(0),

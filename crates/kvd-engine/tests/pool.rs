@@ -5,13 +5,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Buffers, Config, Engine, MemoryPolicy, MemoryPool};
-use kvd_types::{Command, Delete, Error, Key, Reply, Set};
+use kvd_types::{Command, Delete, Error, Key, Reply, Revision, Set};
 
 const POOL_BYTES: u64 = 4 << 20;
 const SHARE_BYTES: u64 = POOL_BYTES / 4;
+const WATCH_BYTES: u64 = 256 << 10;
 
 fn open_two(memory_policy: MemoryPolicy) -> [Engine; 2] {
-    let memory_pool = Some(MemoryPool::new(POOL_BYTES, Buffers::default()));
+    let memory_pool = Some(MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default()));
     let config = Config { memory_pool, memory_bytes_max: SHARE_BYTES, memory_policy, ..Config::default() };
     [Engine::open(config.clone()), Engine::open(config)]
 }
@@ -51,7 +52,7 @@ fn one_store_can_use_the_whole_pool() {
 #[test]
 fn buffers_do_not_make_a_cache_wait_for_other_stores() {
     let buffers = Buffers::default();
-    let pool = MemoryPool::new(POOL_BYTES, buffers.clone());
+    let pool = MemoryPool::new(POOL_BYTES, WATCH_BYTES, buffers.clone());
     pool.set_other_nodes(0, true);
     let config = Config {
         memory_pool: Some(pool),
@@ -79,7 +80,7 @@ fn withheld_memory_stays_unused() {
 
 #[test]
 fn memory_that_is_reserved_for_a_loading_store_counts_once() {
-    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let pool = MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default());
     let reservation = pool.reservation();
     reservation.reserve(POOL_BYTES / 2);
     let serving = open_in(pool);
@@ -93,7 +94,7 @@ fn memory_that_is_reserved_for_a_loading_store_counts_once() {
 
 #[test]
 fn a_reservation_outlives_its_store() {
-    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let pool = MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default());
     let reservation = pool.reservation();
     let serving = open_in(pool);
     let closed = open_in(reservation.pool());
@@ -142,7 +143,7 @@ fn a_cache_takes_its_share_back_from_a_larger_one() {
 
 /// Opens two stores that keep history. The second one has been maintained, and then nearly fills the pool.
 fn open_two_with_history() -> [Engine; 2] {
-    let memory_pool = Some(MemoryPool::new(POOL_BYTES, Buffers::default()));
+    let memory_pool = Some(MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default()));
     let config = Config { memory_pool, memory_bytes_max: SHARE_BYTES, history: 1, ..Config::default() };
     let [writer, other] = [Engine::open(config.clone()), Engine::open(config)];
 
@@ -177,7 +178,7 @@ fn a_write_waits_until_other_stores_have_dropped_their_history() {
 
 #[test]
 fn a_write_waits_while_a_loading_store_overfills_the_pool_with_its_history() {
-    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let pool = MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default());
     let reservation = pool.reservation();
     let config = Config { memory_pool: Some(pool), memory_bytes_max: SHARE_BYTES, history: 1, ..Config::default() };
     let writer = Engine::open(config);
@@ -212,4 +213,81 @@ fn a_write_is_refused_once_other_stores_have_nothing_to_drop() {
         assert!(matches!(written, Err(Error::MemoryFull { .. })), "{written:?}");
         assert!(started.elapsed() < Duration::from_secs(5), "the write waited for the whole timeout");
     }
+}
+
+/// Writes `count` values of 1,000 bytes to one key, and returns the revision of the first.
+fn burst(engine: &Engine, count: usize) -> Revision {
+    // A store without a journal retains commits from its first watch on.
+    let first = Revision(engine.watch(None).unwrap().position().0 + 1);
+    for _ in 0..count {
+        set(engine, 0, 1_000).unwrap();
+        engine.flush(0).unwrap();
+    }
+    first
+}
+
+fn retained_bytes(engine: &Engine) -> u64 {
+    engine.stats().totals.watch_bytes
+}
+
+#[test]
+fn the_stores_retain_the_newest_commits_of_the_pool() {
+    let [idle, busy] = open_two(MemoryPolicy::Reject);
+    let old = burst(&idle, 200);
+    assert!(retained_bytes(&idle) > SHARE_BYTES / 8 && idle.watch(Some(old)).is_ok());
+
+    let new = burst(&busy, 200);
+    assert!(busy.watch(Some(new)).is_ok() && idle.watch(Some(old)).is_err());
+    assert!((retained_bytes(&idle) + retained_bytes(&busy)).abs_diff(WATCH_BYTES) <= 16 << 10);
+
+    burst(&busy, 100);
+    assert!(busy.watch(Some(new)).is_err());
+    assert_eq!(retained_bytes(&idle), 0);
+    assert!(idle.watch(Some(Revision(idle.revision().0 + 1))).is_ok(), "a watch that was up to date cannot resume");
+}
+
+#[test]
+fn a_lower_limit_drops_the_commits_beyond_an_eighth_of_the_pool() {
+    let pool = MemoryPool::new(POOL_BYTES, u64::MAX, Buffers::default());
+    let engine = open_in(pool.clone());
+    burst(&engine, 1_000);
+    assert!(retained_bytes(&engine).abs_diff(POOL_BYTES / 8) <= 16 << 10);
+
+    pool.set_limit(POOL_BYTES / 2);
+    assert!(retained_bytes(&engine).abs_diff(POOL_BYTES / 16) <= 16 << 10);
+}
+
+#[test]
+fn retained_commits_count_towards_the_pool_until_a_write_needs_their_memory() {
+    let [watched, other] = open_two(MemoryPolicy::Reject);
+    burst(&watched, 300);
+    settled_bytes(&watched);
+    set(&other, 0, (POOL_BYTES - WATCH_BYTES / 2) as usize).unwrap();
+    assert!(retained_bytes(&watched) < WATCH_BYTES / 2);
+
+    let [watched, other] = open_two(MemoryPolicy::Reject);
+    burst(&watched, 300);
+    settled_bytes(&watched);
+    fill(&other);
+    assert!(settled_bytes(&other).abs_diff(POOL_BYTES - WATCH_BYTES) < 32 << 10);
+}
+
+#[test]
+fn a_busy_cache_keeps_its_keys_although_its_commits_exceed_its_share() {
+    let share_bytes = POOL_BYTES / 32;
+    let memory_pool = Some(MemoryPool::new(POOL_BYTES, WATCH_BYTES, Buffers::default()));
+    let memory_policy = MemoryPolicy::Evict;
+    let config = Config { memory_pool, memory_bytes_max: share_bytes, memory_policy, ..Config::default() };
+    let [busy, large] = [Engine::open(config.clone()), Engine::open(config)];
+    for number in 0..5_000 {
+        set(&large, number, 1_000).unwrap();
+    }
+    for number in 0..20 {
+        set(&busy, number, 1_000).unwrap();
+    }
+
+    burst(&busy, 300);
+    assert!(settled_bytes(&busy) > share_bytes);
+    assert_eq!(busy.stats().totals.keys, 20);
+    assert!(settled_bytes(&large) + settled_bytes(&busy) < POOL_BYTES + (32 << 10));
 }

@@ -1,5 +1,6 @@
 //! Tests `kvcli mirror` between real servers, under random writes and crashes.
 
+use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::thread::{self, JoinHandle};
@@ -343,6 +344,57 @@ fn mirror_recovers_from_crashes_of_both_stores() {
     source.kill();
     assert_eq!(wait_for_exit(&mut mirror.0).code(), Some(5));
     assert_eq!(operator.records(&to.url), expected, "an empty store in place of the source has changed the standby");
+}
+
+/// Returns whether the mirror of a node with 64 partitions and 48 MiB copies all keys again, after it has missed a burst of
+/// `kilobytes` to one partition. The other partitions have filled the node's budget for watches before.
+fn burst_causes_another_copy(retain_bytes: &str, kilobytes: usize) -> bool {
+    let operator = Operator::new();
+    let retention = format!("--set=watch.retain_bytes={retain_bytes}");
+    let nodes = Nodes::start_with(64, 1, &["--max-memory=48MiB", &retention]);
+    let target = Server::start();
+    let from = nodes[0].url();
+    let to = target.url();
+
+    let mut connection = RespConnection::open(nodes[0].resp_address());
+    let mut set = |key: String, len: usize| {
+        assert_eq!(connection.command(&["SET", &key, &"x".repeat(len)]).to_string(), "OK");
+    };
+    for number in 0..64 {
+        set(format!("old{number}"), 110_000);
+        set(format!("old{number}"), 1);
+    }
+    let mirror = operator.start_mirror(&from, &to);
+    operator.wait_for_mirror(&to);
+    drop(mirror);
+
+    for number in 0..kilobytes / 10 {
+        set(format!("{{busy}}{number}"), 10_000);
+    }
+    let stats: Value = serde_json::from_str(&operator.ok(&from, "stats --json")).unwrap();
+    let retained_bytes = stats["watch"]["retained_bytes"].as_u64().unwrap();
+    assert!(retained_bytes < (6 << 20) + 50_000, "{retained_bytes} bytes exceed an eighth of memory.max");
+
+    let log = operator.path("mirror.log");
+    let mut command = operator.mirror_command(&format!("run --from {from} --to {to}"));
+    let _mirror = Running(command.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    let mut copy = RespConnection::open(target.resp_address());
+    for number in 0..kilobytes / 10 {
+        let has_key = || copy.run_line(&format!("STRLEN {{busy}}{number}")) == "(integer) 10000";
+        wait_until("the target has the burst", has_key);
+    }
+    fs::read_to_string(&log).unwrap().contains("all keys are copied again")
+}
+
+#[test]
+fn mirror_follows_a_burst_to_one_of_many_partitions() {
+    assert!(!burst_causes_another_copy("64MiB", 400));
+}
+
+#[test]
+fn a_higher_retention_lets_the_mirror_follow_a_larger_burst() {
+    assert!(burst_causes_another_copy("1MiB", 2_000));
+    assert!(!burst_causes_another_copy("3MiB", 2_000));
 }
 
 /// The source retains these commits, but two of the strings that they produce exceed `watch.retain_bytes`.

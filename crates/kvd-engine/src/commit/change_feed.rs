@@ -1,5 +1,6 @@
 //! The recent commits, shared by all watches. Each watch only holds a cursor. A standalone store with a journal keeps the
-//! commits on disk (`journaled`), and any other store keeps them in memory (`buffered`).
+//! commits on disk (`journaled`), and any other store keeps them in memory (`buffered`). The stores of a memory pool share one
+//! limit on those commits (`shared_budget`).
 //!
 //! | Guarantee | Mechanism |
 //! |---|---|
@@ -14,10 +15,12 @@
 
 mod buffered;
 mod journaled;
+mod shared_budget;
 mod skipped;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use kvd_failpoints::failpoint;
@@ -27,6 +30,7 @@ use kvd_types::{Effect, Revision};
 use self::buffered::Buffered;
 pub(crate) use self::journaled::Extent;
 use self::journaled::Journaled;
+pub(crate) use self::shared_budget::SharedBudget;
 use self::skipped::Skipped;
 use crate::commit::queue::{Batch, Queue};
 use crate::commit::sequencer::{EarlierGroups, Sequencer};
@@ -102,6 +106,8 @@ pub(crate) struct ChangeFeed {
     state: Mutex<FeedState>,
     /// The number of bytes of commits to retain. It scales with the memory limit.
     bytes_min: AtomicU64,
+    /// The budget of the store's pool, which decides in place of `bytes_min` when commits are dropped from memory.
+    shared_budget: Option<Arc<SharedBudget>>,
     /// The memory that the retained commits use. It can be read without the lock.
     bytes: AtomicU64,
     watches: AtomicU64,
@@ -140,10 +146,11 @@ impl FeedState {
 }
 
 impl ChangeFeed {
-    pub(crate) fn new(bytes_min: u64) -> ChangeFeed {
+    pub(crate) fn new(bytes_min: u64, shared_budget: Option<Arc<SharedBudget>>) -> ChangeFeed {
         ChangeFeed {
             state: Mutex::new(FeedState { next: 1, ..FeedState::default() }),
             bytes_min: AtomicU64::new(bytes_min),
+            shared_budget,
             bytes: AtomicU64::new(0),
             watches: AtomicU64::new(0),
             lagged: AtomicU64::new(0),
@@ -168,19 +175,35 @@ impl ChangeFeed {
     }
 
     /// Appends commits, which must already be visible, and wakes the watches.
-    pub(crate) fn add(&self, commits: Vec<(Revision, Encoded)>) {
+    pub(crate) fn add(self: &Arc<Self>, commits: Vec<(Revision, Encoded)>) {
         if !commits.is_empty() {
             self.add_locked(lock(&self.state), commits);
         }
     }
 
-    fn add_locked(&self, mut state: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
+    fn add_locked(self: &Arc<Self>, mut state: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
+        let bytes_min = if self.shared_budget.is_some() { u64::MAX } else { self.bytes_min() };
         let mut dropped = Vec::new();
+        let mut sizes = Vec::new();
         for (revision, encoded) in commits {
+            let change = Change { revision, encoded };
+            sizes.extend(self.shared_budget.is_some().then(|| (revision, change.bytes())));
             state.next = revision.0 + 1;
-            state.buffered.add(Change { revision, encoded }, self.bytes_min(), &mut dropped);
+            state.buffered.add(change, bytes_min, &mut dropped);
         }
         self.wake_watches(state);
+
+        if let Some(budget) = &self.shared_budget {
+            budget.add(self, sizes);
+        }
+    }
+
+    /// Drops the commits up to `revision` from memory.
+    fn drop_buffered_through(&self, revision: Revision) {
+        let mut dropped = Vec::new();
+        let mut state = lock(&self.state);
+        state.buffered.drop_through(revision, &mut dropped);
+        self.note_bytes(&state);
     }
 
     /// Like `add`, for commits that can be read from the journal again.
@@ -248,8 +271,14 @@ impl ChangeFeed {
         lock(&self.state).journaled.detach_through(revision)
     }
 
+    /// Returns the number of bytes to retain. A shared budget is divided in proportion to the feeds' current sizes, and
+    /// each feed gets at least its own setting. The result then sizes only the [recent strings](super::recent_strings).
     pub(crate) fn bytes_min(&self) -> u64 {
-        self.bytes_min.load(Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
+        let bytes_min = self.bytes_min.load(Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
+        let Some(budget) = &self.shared_budget else { return bytes_min };
+
+        let fraction = (self.bytes() as f64 / budget.bytes().max(1) as f64).min(1.0);
+        bytes_min.max((budget.bytes_min() as f64 * fraction) as u64)
     }
 
     /// Changes how many bytes are retained, and drops any excess.
@@ -264,11 +293,16 @@ impl ChangeFeed {
     /// Reduces the feed's memory to `bytes_min` under memory pressure, even if that drops its only commit. Returns whether
     /// anything was freed.
     pub(crate) fn shrink(&self) -> bool {
-        self.shrink_to(self.bytes_min())
+        self.shrink_to(self.shared_budget.as_deref().map_or_else(|| self.bytes_min(), SharedBudget::bytes_min))
     }
 
     /// Reduces the feed's memory to at most `bytes`, which may be below `bytes_min`. Returns whether anything was freed.
+    /// With a shared budget, `bytes` applies to all its feeds together.
     pub(crate) fn shrink_to(&self, bytes: u64) -> bool {
+        if let Some(budget) = &self.shared_budget {
+            return budget.shrink_to(bytes);
+        }
+
         let mut dropped = Vec::new();
         let mut state = lock(&self.state);
         let before = state.memory_bytes();
@@ -285,7 +319,7 @@ impl ChangeFeed {
 
     /// Makes the queued commits visible and adds them to the feed, for a store without a journal. Returns the number of
     /// commits.
-    pub(crate) fn relay(&self, sequencer: &Sequencer) -> usize {
+    pub(crate) fn relay(self: &Arc<Self>, sequencer: &Sequencer) -> usize {
         // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
         let mut state = lock(&self.state);
         let (sealed, batches) = sequencer.seal(EarlierGroups::Merge, &mut state.spare, None);

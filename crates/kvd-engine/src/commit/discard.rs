@@ -38,6 +38,7 @@ impl Engine {
 
         store.sequencer.follow();
         let (_, queued) = self.seal();
+        store.sequencer.note_unqueued(store.sequencer.queue_bytes());
 
         let guard = worker.reader.pin();
         let visible = store.sequencer.visible();

@@ -24,7 +24,8 @@ impl Watch {
         Revision(self.cursor.next.0 - 1)
     }
 
-    /// Returns how many bytes of commits the watch can fall behind without losing any.
+    /// Returns how many bytes of commits the watch can fall behind without losing any, unless other stores of the pool displace
+    /// them.
     pub fn kept_bytes_min(&self) -> u64 {
         self.engine.parts().changes.bytes_min()
     }

@@ -19,7 +19,6 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
 use crate::commit::pass::Pass;
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::commit::sequencer::Writer;
-use crate::durability::flusher;
 use crate::index::Version;
 use crate::memory::expiry_change::{self, ExpiryGrowth};
 use crate::memory::limit;
@@ -174,7 +173,7 @@ fn admit(
                 None
             }
             Err(memory_error @ Error::MemoryFull { max, .. }) => {
-                if store.sequencer.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
+                if store.sequencer.queue_bytes() > max / QUEUE_SHARE && !limit::flush(store)? {
                     return Err(memory_error);
                 }
                 Some(memory_error)

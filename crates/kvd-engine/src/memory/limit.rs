@@ -89,7 +89,8 @@ impl Engine {
 
     /// Returns the memory that the store takes from its pool, in bytes, or 0 if it has no pool.
     pub fn pooled_bytes(&self) -> u64 {
-        self.parts().pool.as_ref().map_or(0, |pool| pool.published_bytes())
+        let store = self.parts();
+        store.pool.as_ref().map_or(0, |pool| pool.published_bytes() + store.changes.bytes())
     }
 
     /// Keeps the store from using `bytes` of its pool, because the node of another replica has that much less free memory.
@@ -432,7 +433,7 @@ pub(super) fn in_flight_bytes_max(store: &EngineState) -> u64 {
 }
 
 /// Blocks until all commits are visible, and returns `false` if they cannot become visible now. Fails on a follower.
-fn flush(store: &EngineState) -> Result<bool, Error> {
+pub(super) fn flush(store: &EngineState) -> Result<bool, Error> {
     if !is_replicated(store) {
         return flusher::catch_up(store);
     }

@@ -7,6 +7,9 @@
 //! A store that evicts only keys with an expiry is guaranteed no share, because the other stores may have no such keys. Instead,
 //! all stores that have such keys evict when the pool is full, and a write may overfill the pool slightly in the meantime.
 //!
+//! The commits that the stores retain for watches have one [budget](SharedBudget). Like the buffers, they count towards the pool
+//! and not towards any store's size, so that a busy cache does not evict its own keys for them.
+//!
 //! A store's size counts through a [`PoolReservation`]. A node keeps one for each partition, so that the memory of a replica
 //! stays reserved while the replica is closed and loaded again.
 
@@ -14,7 +17,9 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use crate::commit::change_feed::SharedBudget;
 use crate::memory::buffers::Buffers;
+use crate::store;
 
 /// A store publishes its size once that has changed by this many bytes, so that small writes share no cache line.
 const PUBLISHED_STEP_BYTES: u64 = 4 << 10;
@@ -35,6 +40,9 @@ struct Shared {
     /// The sum of the bytes that are reserved for stores that are closed or loading.
     reserved_bytes: AtomicU64,
     buffers: Buffers,
+    /// The configured size of `watch_budget`, before the limit caps it.
+    watch_bytes: u64,
+    watch_budget: Arc<SharedBudget>,
     /// See [`MemoryPool::set_other_nodes`].
     remote_buffer_bytes: AtomicU64,
     can_wait: AtomicBool,
@@ -47,10 +55,17 @@ struct Shared {
 }
 
 impl MemoryPool {
-    /// Creates a pool of `bytes_max` bytes, towards which `buffers` also count.
-    pub fn new(bytes_max: u64, buffers: Buffers) -> MemoryPool {
-        let shared = Arc::new(Shared { bytes_max: AtomicU64::new(bytes_max), buffers, ..Shared::default() });
-        MemoryPool { shared, reservation: None }
+    /// Creates a pool of `bytes_max` bytes, towards which `buffers` also count. Its stores together retain `watch_bytes` of
+    /// commits for watches, capped at an eighth of the pool.
+    pub fn new(bytes_max: u64, watch_bytes: u64, buffers: Buffers) -> MemoryPool {
+        let shared = Arc::new(Shared { buffers, watch_bytes, ..Shared::default() });
+        let pool = MemoryPool { shared, reservation: None };
+        pool.set_limit(bytes_max);
+        pool
+    }
+
+    pub(crate) fn watch_budget(&self) -> Arc<SharedBudget> {
+        Arc::clone(&self.shared.watch_budget)
     }
 
     /// Creates an empty reservation.
@@ -61,6 +76,7 @@ impl MemoryPool {
 
     pub fn set_limit(&self, bytes_max: u64) {
         self.shared.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
+        self.shared.watch_budget.set_bytes_min(store::watch_bytes(self.shared.watch_bytes, bytes_max));
     }
 
     /// Describes the other nodes to the stores that evict. These stores reserve `buffer_bytes`, the largest buffers of any node.
@@ -251,7 +267,7 @@ impl PoolAccount {
         let own_unused_bytes = self.reservation.unused_bytes.load(Ordering::Relaxed); // Relaxed: only a size
         let withheld_bytes = self.withheld_bytes.load(Ordering::Relaxed); // Relaxed: only a size
 
-        store_bytes.saturating_sub(own_unused_bytes) + withheld_bytes
+        store_bytes.saturating_sub(own_unused_bytes) + withheld_bytes + self.pool.watch_budget.bytes()
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
@@ -269,14 +285,16 @@ impl PoolAccount {
         self.bytes_max().saturating_sub(self.used_bytes().saturating_sub(self.published_bytes()))
     }
 
-    /// Returns the bytes that a store that evicts any key may use now. That is at least its share, less its part of the buffers.
+    /// Returns the bytes that a store that evicts any key may use now. That is at least its share, less its part of the buffers
+    /// and of the commits for watches.
     pub(crate) fn cache_limit(&self, share_bytes: u64) -> u64 {
         let remote_buffer_bytes = self.pool.remote_buffer_bytes.load(Ordering::Relaxed); // Relaxed: only a size
         let buffer_bytes = self.pool.buffers.limited_bytes().max(remote_buffer_bytes);
         let used_by_others = self.stored_bytes().saturating_sub(self.published_bytes()) + buffer_bytes;
 
         let shares = (self.bytes_max() / share_bytes.max(1)).max(1);
-        let guaranteed_bytes = share_bytes.saturating_sub(buffer_bytes / shares);
+        let common_bytes = buffer_bytes + self.pool.watch_budget.bytes();
+        let guaranteed_bytes = share_bytes.saturating_sub(common_bytes / shares);
         self.bytes_max().saturating_sub(used_by_others).max(guaranteed_bytes)
     }
 }

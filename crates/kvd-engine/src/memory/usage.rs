@@ -102,7 +102,8 @@ impl Memory {
         let guard = reader.pin();
         let held = store.held_bytes(&guard) + store.recent_strings.plain_bytes();
         let retired = store.collector.retired_bytes();
-        let watched = store.changes.bytes();
+        // A pool counts the commits for watches itself.
+        let watched = if store.pool.is_some() { 0 } else { store.changes.bytes() };
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
         let queue = queue_bytes(store);
         let fixed = queue + store.buffers.limited_bytes() + watched + store.transactions_bytes();

@@ -1,4 +1,4 @@
-//! Tests the snapshots of a cluster member, with a substitute for the Raft log.
+//! Tests the snapshots and the commit queue of a cluster member, with a substitute for the Raft log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvd_engine::{Config, Engine, Member, ReplicatedLog};
 use kvd_journal::{Error, Policy, SharedState};
 use kvd_testkit::disk::SimDisk;
-use kvd_types::Revision;
+use kvd_types::{Command, Key, Revision, Set};
 
 use crate::durable::life::{open_with, options};
 
@@ -34,16 +34,48 @@ impl ReplicatedLog for Log {
     }
 }
 
-#[test]
-fn a_snapshot_fails_if_its_tail_would_contain_the_batch_of_a_deposed_leader() {
+fn open_member() -> Member {
     let disk = SimDisk::new();
     let options = options(Policy::Off);
     let (standalone, _) = open_with(Config::default(), &disk, options, 0, 1).unwrap();
     standalone.make_first_snapshot(&mut standalone.worker(), Bytes::from("note"), 0).unwrap();
     drop(standalone);
 
-    let Member { engine, applied, shared, writer: _writer, .. } =
-        Engine::recover_member(Config::default(), Arc::new(disk), options, 0, 1, &|_| {}).unwrap();
+    Engine::recover_member(Config::default(), Arc::new(disk), options, 0, 1, &|_| {}).unwrap()
+}
+
+#[test]
+fn queue_bytes_counts_commits_until_they_are_published_or_discarded() {
+    let Member { engine, applied, shared, writer: _writer, .. } = open_member();
+    engine.set_log(Arc::new(Log { applied, shared, last_ignored: AtomicU64::new(0) }));
+    let queue_bytes = || engine.stats().totals.queue_bytes;
+    let write = || {
+        let set = Set::new(Key::new(b"key".to_vec()).unwrap(), vec![0; 1_000]);
+        engine.execute(&mut engine.worker(), &Command::Set(set)).unwrap();
+    };
+
+    for _ in 0..3 {
+        engine.become_leader();
+        write();
+        let commit_bytes = queue_bytes();
+        assert!(commit_bytes > 1_000, "{commit_bytes}");
+
+        let (_, first) = engine.seal_overlapping();
+        write();
+        let (_, second) = engine.seal_overlapping();
+        write();
+        assert_eq!(queue_bytes(), 3 * commit_bytes);
+
+        engine.publish_committed(first);
+        assert_eq!(queue_bytes(), 2 * commit_bytes);
+        engine.discard_uncommitted(&mut engine.worker(), &second);
+        assert_eq!(queue_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_snapshot_fails_if_its_tail_would_contain_the_batch_of_a_deposed_leader() {
+    let Member { engine, applied, shared, writer: _writer, .. } = open_member();
     let log = Arc::new(Log { applied, shared, last_ignored: AtomicU64::new(0) });
     engine.set_log(log.clone());
 

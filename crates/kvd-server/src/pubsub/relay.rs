@@ -16,7 +16,7 @@ use crate::time_slice;
 /// The number of changes after which the relay task yields, so that subscribers can run.
 const CHANGES_AT_ONCE: usize = 256;
 
-const MISSED: &str = "notifications fell behind the writes of a partition by more than its share of watch.retain_bytes";
+const MISSED: &str = "notifications fell behind a node's writes by more than watch.retain_bytes";
 
 /// The tasks that poll the partitions for commits. They stop when this is dropped.
 pub(crate) struct Relay {

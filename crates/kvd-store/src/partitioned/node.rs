@@ -99,7 +99,7 @@ impl Node {
         let Some(layout) = cluster.layout() else { return Ok(None) };
         let partitions = u16::try_from(layout.placement.len()).ok().and_then(Partitions::new);
         let partitions = partitions.context("the store has more partitions than this version of kvd supports")?;
-        let memory = MemoryPool::new(config.memory.bytes_max(), storage.buffers.clone());
+        let memory = MemoryPool::new(config.memory.bytes_max(), config.watch_bytes, storage.buffers.clone());
 
         Ok(Some(Arc::new(Node {
             partitions,

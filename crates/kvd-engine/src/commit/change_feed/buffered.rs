@@ -49,6 +49,12 @@ impl Buffered {
         }
     }
 
+    pub(super) fn drop_through(&mut self, revision: Revision, dropped: &mut Vec<Change>) {
+        while self.oldest().is_some_and(|oldest| oldest <= revision) {
+            dropped.extend(self.drop_oldest());
+        }
+    }
+
     fn drop_oldest(&mut self) -> Option<Change> {
         let oldest = self.commits.pop_front()?;
         self.memory_bytes -= oldest.bytes();
