@@ -25,6 +25,7 @@ use crate::raft::heartbeats::Heartbeats;
 use crate::raft::leader::{self, LeaderContact};
 use crate::raft::machine::{LatestSnapshot, Machine, Raft};
 use crate::raft::member_log::MemberLog;
+use crate::raft::quorum_space::QuorumSpace;
 use crate::raft::{levels, proposer};
 use crate::reads::{self, Reads};
 use crate::runtime::load::Load;
@@ -94,7 +95,13 @@ impl Cluster {
         let election_timeout = settings.election_timeout;
         let clocks = Arc::clone(&peers.clocks);
         let applier = Arc::new(LogApplier::new(engine.clone(), clocks, applied, &shared, metadata, on_entries));
-        engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
+        let quorum_space = Arc::new(QuorumSpace::new(&applier, &log, &peers, election_timeout));
+        engine.set_log(Arc::new(MemberLog {
+            applier: Arc::downgrade(&applier),
+            log: log.clone(),
+            quorum_space: Arc::clone(&quorum_space),
+            runtime: tokio::runtime::Handle::current(),
+        }));
 
         let (replaced, is_replaced) = watch::channel(false);
         let newest = LatestSnapshot::new(log.clone());
@@ -107,6 +114,7 @@ impl Cluster {
             peers: peers.clone(),
             applier: Arc::clone(&applier),
             log: log.clone(),
+            quorum_space,
             load: load.clone(),
             election_timeout,
             campaigns_from,

@@ -45,6 +45,10 @@ pub struct JournalSpace {
     free: AtomicU64,
     /// The part of `free` that only deletes may reserve.
     headroom: AtomicU64,
+    /// The sum of all reservations, less their parts that were released unused.
+    used: AtomicU64,
+    /// The part of `used` that has been written.
+    written: AtomicU64,
     /// The last fsynced revision.
     durable: AtomicU64,
     /// The largest reservation rejected since space was last allocated, in bytes.
@@ -77,6 +81,8 @@ impl JournalSpace {
         JournalSpace {
             free: AtomicU64::new(free),
             headroom: AtomicU64::new(headroom),
+            used: AtomicU64::new(0),
+            written: AtomicU64::new(0),
             durable: AtomicU64::new(durable.0),
             wanted: AtomicU64::new(0),
             refused: AtomicU64::new(u64::MAX),
@@ -112,7 +118,7 @@ impl JournalSpace {
         let mut reservation = self.reserve_bytes(needed, purpose, last)?;
         let credit = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
         if self.is_open_and_not_full() && !failpoint!(UnreservedSpace) && self.take(credit, 2 * self.headroom()) {
-            reservation.bytes += credit;
+            reservation.join(self.new_reservation(credit));
         }
         Ok(reservation)
     }
@@ -146,7 +152,7 @@ impl JournalSpace {
 
         let kept = if purpose == Purpose::Delete { 0 } else { self.headroom() };
         if self.take(needed, kept) {
-            return Ok(Reservation { space: Arc::clone(self), bytes: needed });
+            return Ok(self.new_reservation(needed));
         }
 
         // Pairs with the swap in `wanted`.
@@ -154,6 +160,27 @@ impl JournalSpace {
         // Pairs with the atomic stores in `refuse_from` and `refuse_none`.
         let is_full = needed >= self.refused.load(Ordering::Acquire);
         Err(if is_full { ReserveError::DiskFull { needed } } else { ReserveError::Wait { needed } })
+    }
+
+    /// Returns the reservation for `bytes` that have been taken from the free space.
+    fn new_reservation(self: &Arc<JournalSpace>, bytes: u64) -> Reservation {
+        self.used.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
+        Reservation { space: Arc::clone(self), bytes }
+    }
+
+    /// Returns the bytes that are reserved now, plus [`written_bytes`](JournalSpace::written_bytes).
+    pub fn used_bytes(&self) -> u64 {
+        self.used.load(Ordering::Relaxed) // Relaxed: the count guards no other data
+    }
+
+    /// Returns the reserved bytes that have been written since the journal was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written.load(Ordering::Relaxed) // Relaxed: the count guards no other data
+    }
+
+    /// Returns whether the disk had no space for even the smallest preallocation.
+    pub fn is_exhausted(&self) -> bool {
+        self.refused.load(Ordering::Acquire) == 0 // pairs with the atomic stores in `refuse_from` and `refuse_none`
     }
 
     /// Returns the preallocated bytes that are not reserved.
@@ -205,7 +232,7 @@ impl JournalSpace {
     }
 
     /// Returns the bytes that only deletes may reserve.
-    pub(crate) fn headroom(&self) -> u64 {
+    pub fn headroom(&self) -> u64 {
         self.headroom.load(Ordering::Relaxed) // Relaxed: the count guards no other data
     }
 
@@ -288,10 +315,12 @@ impl Reservation {
 
     /// Consumes `bytes` of the reservation and releases the rest.
     pub(crate) fn spend(mut self, bytes: u64) {
-        self.bytes = self.bytes.saturating_sub(bytes);
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        self.space.written.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
@@ -299,6 +328,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
+            self.space.used.fetch_sub(self.bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
             self.space.release(self.bytes);
         }
     }

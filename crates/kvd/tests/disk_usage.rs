@@ -46,7 +46,7 @@ pub(crate) fn kvcli(server: &Server, words: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-fn wait_until_healthy(server: &Server) {
+pub(crate) fn wait_until_healthy(server: &Server) {
     eventually(|| {
         let status = kvcli(server, &["status", "--json"])?;
         if status.contains(r#""healthy":true"#) { Ok(()) } else { Err(status) }

@@ -12,6 +12,7 @@ mod disk_usage;
 mod durability;
 mod forming;
 mod forwarding;
+mod full_quorum;
 mod injected_bugs;
 mod late_network;
 mod member_data;

@@ -11,13 +11,13 @@ use crate::mounts::fill;
 
 const SMALL: &[&str] = &["--max-memory", "16MiB"];
 
-fn get(server: &Server, path: &str) -> RawResponse {
+pub(crate) fn get(server: &Server, path: &str) -> RawResponse {
     let mut connection = RawConnection::open(server.address());
     connection.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
     connection.read_response()
 }
 
-fn wait_for_status(server: &Server, path: &str, status: u16) {
+pub(crate) fn wait_for_status(server: &Server, path: &str, status: u16) {
     eventually(|| {
         let response = get(server, path);
         if response.status == status { Ok(()) } else { Err(format!("{path}: {}", response.text())) }

@@ -18,7 +18,6 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::cluster::{Cluster, MemberInfo, matched_index};
-use crate::health::refusals::group_refusals;
 use crate::protocol::halt::Halt;
 use crate::protocol::wire::{Alarm, Health, Problem, Status};
 use crate::raft::applier::Leadership;
@@ -85,7 +84,12 @@ impl Cluster {
     /// Returns what this member reports to the leader.
     pub(crate) fn status(&self) -> Status {
         let settings = self.shared_settings.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Status { problem: self.own_problem(), settings, checksum: self.applier.checksums.newest() }
+        Status {
+            problem: self.own_problem(),
+            settings,
+            checksum: self.applier.checksums.newest(),
+            shortage: self.disk_shortage(),
+        }
     }
 
     /// A follower that has not responded for this long is unreachable.
@@ -137,7 +141,7 @@ impl Cluster {
                           voters";
             health.alarms.push(alarm(leader, problem("membership-change", detail)));
         }
-        health.refusals = group_refusals(&self.engine, self.id(), &members, &health.alarms);
+        health.refusals = self.refusals(&members, &health.alarms);
         Some(health)
     }
 

@@ -3,8 +3,8 @@
 
 use kvd_engine::{Engine, Pause};
 
-use crate::cluster::MemberInfo;
-use crate::protocol::wire::Alarm;
+use crate::cluster::{Cluster, MemberInfo};
+use crate::protocol::wire::{Alarm, DiskShortage, Status};
 
 const MEMORY_FULL: &str = "the memory limit is reached. Delete keys, or raise memory.max. \
                            If every key may be lost, set memory.policy to evict";
@@ -40,27 +40,51 @@ fn journal_refusal(engine: &Engine) -> Option<(&'static str, String)> {
     }
 }
 
-/// Returns why a group refuses writes, on its leader. The alarms of followers count only if they leave no quorum.
-pub(crate) fn group_refusals(engine: &Engine, leader: u64, members: &[MemberInfo], alarms: &[Alarm]) -> Vec<Alarm> {
-    let mut refusals = Vec::new();
-    if let Some(leader_info) = members.iter().find(|member| member.id == leader) {
-        for (code, detail) in store_refusals(engine) {
-            refusals.push(Alarm {
-                member: leader,
-                address: leader_info.address.clone(),
-                code: code.to_owned(),
-                detail,
-            });
+impl Cluster {
+    /// Returns why the group refuses writes, on its leader. The problems of followers count only if the leader needs them.
+    pub(crate) fn refusals(&self, members: &[MemberInfo], alarms: &[Alarm]) -> Vec<Alarm> {
+        let mut refusals = Vec::new();
+        if let Some(leader) = members.iter().find(|member| member.id == self.id()) {
+            refusals
+                .extend(store_refusals(&self.engine).into_iter().map(|(code, detail)| refusal(leader, code, detail)));
         }
+
+        let voters: Vec<_> = members.iter().filter(|member| member.is_voter).collect();
+        let unwritable: Vec<Alarm> = voters.iter().filter_map(|voter| self.refusal_of(voter, alarms)).collect();
+        let lacks_follower_disks = self.engine.is_disk_full() && !self.log.is_full();
+        if 2 * unwritable.len() >= voters.len() || lacks_follower_disks {
+            refusals.extend(unwritable.into_iter().filter(|refusal| refusal.member != self.id()));
+        }
+        refusals
     }
 
-    let voters: Vec<u64> = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
-    let of_voters = alarms.iter().filter(|alarm| voters.contains(&alarm.member));
-    let unwritable: Vec<Alarm> = of_voters.filter_map(Alarm::to_refusal).collect();
-    if 2 * unwritable.len() >= voters.len() {
-        refusals.extend(unwritable.into_iter().filter(|refusal| refusal.member != leader));
+    /// Returns the refusal that a voter causes if a quorum needs it.
+    fn refusal_of(&self, voter: &MemberInfo, alarms: &[Alarm]) -> Option<Alarm> {
+        let by_alarm = alarms.iter().filter(|alarm| alarm.member == voter.id).find_map(Alarm::to_refusal);
+        by_alarm.or_else(|| {
+            let is_nearly_full = self.status_of(voter.id)?.shortage? == DiskShortage::RefusesLargeWrites;
+            is_nearly_full.then(|| refusal(voter, "disk", DISK_NEARLY_FULL.to_owned()))
+        })
     }
-    refusals
+
+    /// Returns whether followers with plenty of disk space form a quorum. Otherwise, another leader would refuse writes too.
+    pub(crate) fn has_spare_disks(&self) -> bool {
+        let members = self.applier.members();
+        let has_space = |status: Status| status.problem.is_none() && status.shortage.is_none();
+        let followers = members.ids().filter(|id| *id != self.id());
+        members.is_quorum(&followers.filter(|id| self.status_of(*id).is_some_and(has_space)).collect())
+    }
+
+    pub(crate) fn disk_shortage(&self) -> Option<DiskShortage> {
+        if self.engine.is_refusing_large_writes() {
+            return Some(DiskShortage::RefusesLargeWrites);
+        }
+        self.log.snapshots().is_low_on_disk(self.engine.snapshot_bytes()).then_some(DiskShortage::Low)
+    }
+}
+
+fn refusal(member: &MemberInfo, code: &str, detail: String) -> Alarm {
+    Alarm { member: member.id, address: member.address.clone(), code: code.to_owned(), detail }
 }
 
 impl Alarm {

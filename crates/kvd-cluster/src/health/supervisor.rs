@@ -63,7 +63,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
         }
         cluster.uploads.close_finished();
 
-        let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
+        let is_unfit = cluster.log.is_full() && cluster.has_spare_disks() || cluster.has_other_data(cluster.id());
         if is_unfit && cluster.raft.is_leader() && cluster.transfer_to_healthy().await {
             warn!(
                 "transferring the leadership, because this member's disk is full or its data differs from that of \

@@ -137,6 +137,7 @@ fn accept(member: &Cluster, group: &Quiescent) -> bool {
         && member.log.leader_of(group.last.term) == Some(group.leader)
         && member.applier.last_applied() == group.last
         && member.applier.checksums.newest().map(|checksum| checksum.index) == group.checksum_index
+        && !member.engine.is_refusing_large_writes()
         && member.own_problem().is_none();
     if is_as_stated {
         member.heartbeats.note_followed();

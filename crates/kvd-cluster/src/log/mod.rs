@@ -6,6 +6,7 @@
 //! | `disk_reader` | Reads entries that are no longer cached |
 //! | `inbox` | The writer's queue of commands |
 //! | `outline` | The IDs and memberships, which openraft reads instead of whole entries |
+//! | `space` | Reserves and reports disk space |
 //! | `storage` | openraft's storage traits |
 //! | `threads` | The threads that run the writers |
 //! | `writer` | Disk writes and group commit |
@@ -13,6 +14,7 @@
 mod disk_reader;
 mod inbox;
 mod outline;
+mod space;
 mod storage;
 mod threads;
 mod writer;
@@ -21,14 +23,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::{self, TryStreamExt as _};
-use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
-use kvd_types::Revision;
+use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Snapshots, Writer};
 use tokio::sync::{oneshot, watch};
 
 use self::inbox::{Command, Inbox};
@@ -252,41 +252,6 @@ impl Log {
 
     pub(crate) fn snapshots(&self) -> &Snapshots {
         &self.0.snapshots
-    }
-
-    /// Reserves disk space for an entry received from the leader. Fails if the disk is full or the log has failed.
-    pub(crate) async fn reserve(
-        &self,
-        entry: &kvd_journal::Encoded,
-        purpose: Purpose,
-    ) -> Result<Reservation, ReserveError> {
-        loop {
-            let last = Revision(self.state().last.map_or(0, |last| last.index));
-            match self.0.space.reserve(entry.size(), purpose, last) {
-                Err(ReserveError::Wait { .. } | ReserveError::Behind) => {
-                    let (done, allocated) = oneshot::channel();
-                    // Ignore the error if the caller has stopped waiting.
-                    self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
-                    if allocated.await.is_err() {
-                        return Err(ReserveError::Failed);
-                    }
-                }
-                Err(error @ ReserveError::DiskFull { .. }) => {
-                    self.state().has_rejected_entry = true;
-                    return Err(error);
-                }
-                reserved => return reserved,
-            }
-        }
-    }
-
-    /// Blocks until a writer whose reservation was rejected may retry.
-    pub(crate) fn ensure_space(&self) {
-        // The caller may be on a runtime thread, where blocking on a tokio channel panics.
-        let (done, allocated) = channel();
-        self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
-        // If the log has stopped, the caller's next reservation fails.
-        let _ = allocated.recv();
     }
 
     /// Blocks until the entry at `index` is fsynced. Returns false if the log failed first.

@@ -27,6 +27,7 @@ use crate::protocol::types::{Types, Vote, payload_bytes};
 use crate::protocol::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
 use crate::raft::applier::LogApplier;
 use crate::raft::machine::SnapshotSource;
+use crate::raft::quorum_space::QuorumSpace;
 use crate::runtime::load::Load;
 use crate::runtime::offload::offload_if_large;
 
@@ -44,6 +45,7 @@ pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
+    pub(crate) quorum_space: Arc<QuorumSpace>,
     /// The load of the node, if this member is a replica of a partition.
     pub(crate) load: Option<Arc<Load>>,
     pub(crate) election_timeout: Duration,
@@ -170,6 +172,7 @@ impl Client {
                         follower.round_trip = Some(sent.elapsed());
                     }
                 });
+                self.network.quorum_space.note_response(self.to);
             }
             Err(AppendError::Conflict { .. }) if was_acknowledged => {
                 peers.followers.note_lost_log(self.to);

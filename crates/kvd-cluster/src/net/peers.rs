@@ -99,7 +99,7 @@ impl Peers {
             self.followers.with(to, |follower| follower.is_absent = true);
         }
 
-        let PeerResponse { member, wall_ms, what: body, level, status } = from_bytes(&response?)?;
+        let PeerResponse { member, wall_ms, what: body, level, status, space } = from_bytes(&response?)?;
         self.followers.with(to, |follower| follower.is_absent = member != to);
         if member == ANY_MEMBER {
             return Err(body.into_error());
@@ -112,6 +112,9 @@ impl Peers {
                     && member == to
                 {
                     follower.status = Some((Instant::now(), status));
+                }
+                if message.asks_for_space() && member == to {
+                    follower.space = space;
                 }
                 follower.has_lost_log
             });

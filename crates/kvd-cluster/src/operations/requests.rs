@@ -7,8 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, poll_immediate};
 use kvd_failpoints::failpoint;
-use kvd_journal::Purpose;
-use kvd_types::Effect;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
@@ -23,18 +21,18 @@ use crate::protocol::control::{LEVEL, LogPosition, WireVote, from_bytes, to_byte
 use crate::protocol::divergence::check_entry;
 use crate::protocol::halt::Halt;
 use crate::protocol::types::{Proposal, Types, Vote};
-use crate::protocol::wire::{AllocatedId, Append, Enter, PeerRequest, PeerResponse, ResponseBody, Status};
+use crate::protocol::wire::{AllocatedId, Append, Enter, LogSpace, PeerRequest, PeerResponse, ResponseBody, Status};
 use crate::runtime::offload::{offload, offload_if_large};
 use crate::runtime::throttle::wait_for_snapshots;
 use crate::runtime::turns::Turn;
 
 /// Returns the response of a node that does not hold the replica for which a request is meant.
 pub fn no_replica() -> Bytes {
-    respond(ANY_MEMBER, ResponseBody::Refused("the node does not hold this replica".to_owned()), None)
+    respond(ANY_MEMBER, ResponseBody::Refused("the node does not hold this replica".to_owned()), None, None)
 }
 
-fn respond(member: u64, body: ResponseBody, status: Option<Status>) -> Bytes {
-    to_bytes(&PeerResponse { member, wall_ms: wall_ms(), what: body, level: LEVEL, status }).into()
+fn respond(member: u64, body: ResponseBody, status: Option<Status>, space: Option<LogSpace>) -> Bytes {
+    to_bytes(&PeerResponse { member, wall_ms: wall_ms(), what: body, level: LEVEL, status, space }).into()
 }
 
 impl Cluster {
@@ -47,6 +45,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
         Box::pin(async move {
             let is_heartbeat = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
+            let asks_for_space = request.as_ref().is_ok_and(PeerRequest::asks_for_space);
             let result = match request {
                 // Abort when the member stops, because a pending request keeps its directory locked.
                 Ok(request) => tokio::select! {
@@ -58,7 +57,9 @@ impl Cluster {
             };
 
             let status = (is_heartbeat || result.is_err()).then(|| cluster.status());
-            respond(cluster.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
+            let space = asks_for_space.then(|| cluster.log.report_space());
+            let body = result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string()));
+            respond(cluster.id(), body, status, space)
         })
     }
 
@@ -77,6 +78,10 @@ impl Cluster {
                 }
             },
             PeerRequest::Append(append) => self.append(append, turn).await?,
+            PeerRequest::Allocate(bytes) => {
+                self.log.allocate(bytes).await.map_err(io::Error::other)?;
+                ResponseBody::Done
+            }
             PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
                 if self.has_removed(candidate.id()).await =>
             {
@@ -236,12 +241,8 @@ impl Cluster {
         for entry in &mut request.entries {
             let EntryPayload::Normal(proposal) = &mut entry.payload else { continue };
             let encoded = proposal.encoded.clone();
-            let mut reservation = self.log.reserve(&encoded, Purpose::Write).await;
-            // As on the leader, deletes may use the last of the space.
-            if reservation.is_err() && offload_if_large(encoded.size().bytes(), || only_deletes(&encoded)) {
-                reservation = self.log.reserve(&encoded, Purpose::Delete).await;
-            }
-            *proposal = Proposal::new(encoded, Some(reservation.map_err(io::Error::other)?));
+            let reservation = self.log.reserve_entry(&encoded).await.map_err(io::Error::other)?;
+            *proposal = Proposal::new(encoded, Some(reservation));
         }
         Ok(())
     }
@@ -259,14 +260,6 @@ impl Cluster {
     async fn has_removed(&self, id: u64) -> bool {
         self.is_leader() && self.members().iter().all(|member| member.id != id) && self.reads().confirm().await.is_ok()
     }
-}
-
-fn only_deletes(entry: &kvd_journal::Encoded) -> bool {
-    entry
-        .commits()
-        .iter()
-        .flat_map(|commit| &commit.effects)
-        .all(|effect| !matches!(effect, Effect::Put { .. } | Effect::Delta { .. }))
 }
 
 /// Rejects entries that would leave a gap in the log.

@@ -50,6 +50,9 @@ pub(crate) enum PeerRequest {
     /// Requests the leader's read index.
     #[n(10)]
     ReadIndex(#[n(0)] TermReport),
+    /// Asks a follower to preallocate this many bytes of its log. It is sent only to followers that report their space.
+    #[n(15)]
+    Allocate(#[n(0)] u64),
     /// Requests the health of the Raft group from its leader.
     #[n(12)]
     Health,
@@ -68,6 +71,46 @@ pub(crate) struct Status {
     pub(crate) settings: BTreeMap<String, String>,
     #[n(2)]
     pub(crate) checksum: Option<Checksum>,
+    #[n(3)]
+    pub(crate) shortage: Option<DiskShortage>,
+}
+
+/// The state of a disk that is nearly full.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(crate) enum DiskShortage {
+    /// The log can grow by no more than a few segments.
+    #[n(0)]
+    Low,
+    /// A large allocation has failed recently, and would fail again.
+    #[n(1)]
+    RefusesLargeWrites,
+}
+
+/// The preallocated space of a follower's log. See `quorum_space`.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(crate) struct LogSpace {
+    /// The index of the entry after which the space begins.
+    #[n(0)]
+    pub(crate) last: u64,
+    #[n(1)]
+    pub(crate) free_bytes: u64,
+    /// The part of `free_bytes` that is kept for deletes.
+    #[n(2)]
+    pub(crate) headroom_bytes: u64,
+    /// Whether the follower cannot allocate more space.
+    #[n(3)]
+    pub(crate) is_full: bool,
+    /// Whether the next entry did not fit.
+    #[n(4)]
+    pub(crate) is_stuck: bool,
+}
+
+impl PeerRequest {
+    /// Returns whether the response carries the follower's [`LogSpace`].
+    pub(crate) fn asks_for_space(&self) -> bool {
+        matches!(self, PeerRequest::Append(_) | PeerRequest::Allocate(_))
+    }
 }
 
 /// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
@@ -233,6 +276,9 @@ pub(crate) struct PeerResponse {
     pub(crate) level: u32,
     #[n(4)]
     pub(crate) status: Option<Status>,
+    /// Absent in the responses of version 0.6.
+    #[n(5)]
+    pub(crate) space: Option<LogSpace>,
 }
 
 #[derive(Encode, Decode)]

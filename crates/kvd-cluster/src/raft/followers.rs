@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::protocol::control::LogPosition;
-use crate::protocol::wire::Status;
+use crate::protocol::wire::{DiskShortage, LogSpace, Status};
+use crate::raft::quorum_space::Credit;
 
 #[derive(Default)]
 pub(crate) struct Followers {
@@ -41,6 +42,10 @@ pub(crate) struct Follower {
     pub(crate) is_absent: bool,
     /// The follower's latest status and its arrival time.
     pub(crate) status: Option<(Instant, Status)>,
+    /// The follower's latest report of its disk space.
+    pub(crate) space: Option<LogSpace>,
+    /// The follower's credit, and the arrival time of its report.
+    pub(crate) credit: Option<(Instant, Credit)>,
 }
 
 impl Follower {
@@ -67,6 +72,13 @@ impl Follower {
         if let Some((received, _)) = &mut self.status {
             *received = sent.max(*received);
         }
+    }
+
+    /// Returns the follower's credit, if the follower has responded within the last `recent`.
+    pub(crate) fn recent_credit(&self, recent: Duration) -> Option<Credit> {
+        let (received, credit) = self.credit?;
+        let confirmed = self.accepted_node_heartbeat.map_or(received, |sent| sent.max(received));
+        (confirmed.elapsed() < recent && !self.is_absent && !self.has_lost_log).then_some(credit)
     }
 
     /// Whether the follower's promise not to vote against the leader of `term` still holds.
@@ -104,7 +116,9 @@ impl Followers {
 
     /// Whether a follower has lost entries, or has reported a problem within the last `recent`.
     pub(crate) fn has_problem(&self, id: u64, recent: Duration) -> bool {
-        let reports = |(received, status): &(Instant, Status)| received.elapsed() < recent && status.problem.is_some();
+        let is_bad =
+            |status: &Status| status.problem.is_some() || status.shortage == Some(DiskShortage::RefusesLargeWrites);
+        let reports = |(received, status): &(Instant, Status)| received.elapsed() < recent && is_bad(status);
         self.with(id, |follower| follower.has_lost_log || follower.status.as_ref().is_some_and(reports))
     }
 

@@ -12,6 +12,7 @@
 //! | `machine` | openraft's state machine |
 //! | `member_log` | The engine's interface to the replicated log |
 //! | `proposer` | Proposes the leader's commits in overlapping batches |
+//! | `quorum_space` | Limits commits to the followers' disk space |
 
 pub(crate) mod applier;
 mod checksums;
@@ -23,3 +24,4 @@ pub(crate) mod levels;
 pub(crate) mod machine;
 pub(crate) mod member_log;
 pub(crate) mod proposer;
+pub(crate) mod quorum_space;

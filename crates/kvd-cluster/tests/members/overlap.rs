@@ -90,6 +90,8 @@ async fn is_follower_ahead(group: &Group, engine: &Engine, rounds: usize) -> boo
     let names = Vec::from_iter((0..16).map(|number| format!("large {number}")));
     let writing = async {
         for _ in 0..rounds {
+            // Otherwise, each write would wait for the followers to allocate space, and form a batch of its own.
+            engine.ensure_capacity(&mut engine.worker(), 16 << 20).unwrap();
             join_all(names.iter().map(|name| write(engine, name, &value))).await;
         }
     };

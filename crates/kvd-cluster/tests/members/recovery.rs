@@ -1,18 +1,20 @@
 //! After a fault the group must report the problem, keep serving if it has a quorum, and regain its redundancy by itself. These
 //! tests use the default election timeout.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvd_cluster::{Cluster, Halt, MemberInfo};
 use kvd_engine::{Engine, Member};
 use kvd_failpoints::{Fault, inject_in_process};
 use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
-use kvd_types::{Command, Key, Set};
+use kvd_types::{Command, Delete, Error, Key, Set};
 
 use crate::members::faults::{INJECTION_LOCK, run_alone};
-use crate::members::group::{Group, config, options, read, write};
+use crate::members::group::{Group, config, key, options, read, write};
 use crate::members::time::until;
 
 async fn group_of(size: u64) -> Group {
@@ -142,7 +144,7 @@ async fn leader_with_a_full_disk_steps_down_and_resumes_when_space_is_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_no_follower_can_store_ends_in_an_error() {
+async fn a_write_that_no_follower_can_store_is_refused() {
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
@@ -150,14 +152,62 @@ async fn a_write_that_no_follower_can_store_ends_in_an_error() {
     group.disks[&followers[1]].set_capacity(group.disks[&followers[1]].used());
 
     let engine = group.running[&group.leader().await].engine.clone();
-    let written = tokio::time::timeout(Duration::from_secs(30), write(&engine, "large", &"x".repeat(3 << 20))).await;
-    written.expect("a response in time").unwrap_err();
+    assert_matches!(write(&engine, "large", &"x".repeat(3 << 20)).await, Err(Error::DiskFull { .. }));
+    assert_eq!(read(&engine, "large"), None);
+    delete(&engine, "filler").await;
 
     for machine in &followers {
         group.disks[machine].set_capacity(u64::MAX / 2);
     }
     group.become_healthy(3).await;
-    group.put("afterwards", "1").await;
+    group.put("large", &"x".repeat(3 << 20)).await;
+}
+
+async fn delete(engine: &Engine, name: &str) {
+    let position = {
+        let mut worker = engine.worker();
+        engine.execute(&mut worker, &Command::Delete(Delete::new(key(name)))).unwrap();
+        worker.position()
+    };
+    engine.reached(position).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_in_flight_commit_when_the_followers_fill() {
+    let _alone = INJECTION_LOCK.read().await;
+    for (size, value_bytes) in [(3, 2_000), (3, 300_000), (5, 20_000)] {
+        let mut group = group_of(size).await;
+        group.put("old", "1").await;
+        group.network.set_delay(Duration::from_millis(10));
+        let (leader, followers) = group.roles().await;
+        // The remaining followers are one too few for a quorum.
+        let full = &followers[size as usize / 2 - 1..];
+
+        let engine = group.running[&leader].engine.clone();
+        let value = "x".repeat(value_bytes);
+        let write_until_refused = async |writer: usize| {
+            for round in 0.. {
+                if (writer, round) == (0, 3) {
+                    full.iter().for_each(|machine| group.disks[machine].set_capacity(group.disks[machine].used()));
+                }
+                if let Err(error) = write(&engine, &format!("key{writer}"), &value).await {
+                    return assert_matches!(error, Error::DiskFull { .. });
+                }
+            }
+        };
+        join_all((0..16).map(write_until_refused)).await;
+
+        delete(&engine, "old").await;
+        let is_reported = async || {
+            let refusals = group.running[&leader].cluster.health()?.refusals;
+            refusals.iter().any(|refusal| refusal.code == "disk").then_some(())
+        };
+        until("the report of the refusal", is_reported).await;
+
+        full.iter().for_each(|machine| group.disks[machine].set_capacity(u64::MAX / 2));
+        group.become_healthy(size).await;
+        group.put("afterwards", &value).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,10 +222,15 @@ async fn a_follower_keeps_its_alarm_while_a_large_entry_does_not_fit() {
     group.alarm(follower, "disk-full").await;
 
     // Without further attempts to append the entry, the journal no longer counts as full.
-    group.network.cut(leader, follower);
+    // The leader's request for space also raises the alarm briefly, so the first cut can precede the entry.
     let has_no_alarm = async || group.running[&follower].cluster.own_alarm().is_none().then_some(());
-    let ended = tokio::time::timeout(Duration::from_secs(1), until("the end of the alarm", has_no_alarm)).await;
-    assert!(ended.is_err(), "the alarm has ended, although the entry does not fit");
+    let outlasts_cut = async || {
+        group.network.heal();
+        group.alarm(follower, "disk-full").await;
+        group.network.cut(leader, follower);
+        tokio::time::timeout(Duration::from_secs(1), until("the end of the alarm", has_no_alarm)).await.err()
+    };
+    until("an alarm that lasts while the entry does not fit", outlasts_cut).await;
 
     disk.set_capacity(u64::MAX / 2);
     until("the end of the alarm", has_no_alarm).await;

@@ -447,6 +447,12 @@ impl Engine {
         self.journal().snapshots.disk_free_bytes()
     }
 
+    /// Returns whether the disk is full or, on a leader, the disks of the followers that it needs.
+    pub fn is_disk_full(&self) -> bool {
+        let Some(journal) = self.parts().durable.get() else { return false };
+        journal.space.is_full() || journal.log().is_some_and(|log| log.is_quorum_full())
+    }
+
     /// Returns whether the disk still lacks the space for a large write that was refused within the last minute.
     pub fn is_refusing_large_writes(&self) -> bool {
         let Some(journal) = self.parts().durable.get() else { return false };

@@ -59,6 +59,7 @@ impl Space {
             Space::InLane => lane.staging.has_space(&journal.space, size),
             Space::InBatch(reservation) => {
                 *reservation = journal.space.reserve(size, demand.purpose, store.sequencer.last()).ok();
+                reservation.take_if(|_| journal.log().is_some_and(|log| !log.fits_quorum(demand.purpose)));
                 reservation.is_some()
             }
         }
@@ -156,7 +157,22 @@ pub(crate) fn reserve(
         Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual, item: None })
     })?;
 
-    wait_for(store, journal, || journal.space.reserve(size, purpose, store.sequencer.last())).map(Some)
+    loop {
+        let reservation = wait_for(store, journal, || journal.space.reserve(size, purpose, store.sequencer.last()))?;
+        let Some(log) = journal.log().filter(|log| !log.fits_quorum(purpose)) else { return Ok(Some(reservation)) };
+
+        // Smaller commits must be able to pass this one while it waits.
+        let needed = reservation.bytes();
+        drop(reservation);
+        if log.is_quorum_full() {
+            return Err(Error::DiskFull { needed });
+        }
+
+        request_thread::check_wait()?;
+        if !log.wait_for_quorum_space(needed) {
+            return Err(Error::DiskFull { needed });
+        }
+    }
 }
 
 /// Returns the size of a commit with its time and its Raft entry, if the journal stores them.

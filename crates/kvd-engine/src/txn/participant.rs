@@ -59,7 +59,7 @@ impl Engine {
         }
 
         let free = match store.memory_max.get() {
-            _ if store.durable.get().is_some_and(|journal| journal.space.is_full()) => 0,
+            _ if self.is_disk_full() => 0,
             u64::MAX => u64::MAX,
             _ => Memory::of(store, &mut worker.reader).free_bytes(),
         };
@@ -71,7 +71,7 @@ impl Engine {
     pub fn overdraft(&self, worker: &mut Worker) -> Option<u64> {
         let store = self.store(worker);
         let max = store.memory_max.get();
-        if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.space.is_full()) {
+        if max == u64::MAX || self.is_disk_full() {
             return None;
         }
         let memory = Memory::of(store, &mut worker.reader);

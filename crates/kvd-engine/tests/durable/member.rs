@@ -19,6 +19,18 @@ struct Log {
 }
 
 impl ReplicatedLog for Log {
+    fn fits_quorum(&self, _: kvd_journal::Purpose) -> bool {
+        true
+    }
+
+    fn is_quorum_full(&self) -> bool {
+        false
+    }
+
+    fn wait_for_quorum_space(&self, _: u64) -> bool {
+        unreachable!("every commit fits")
+    }
+
     fn wait_for_space(&self) {}
 
     fn applied(&self) -> Revision {

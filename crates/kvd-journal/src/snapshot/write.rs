@@ -194,6 +194,12 @@ impl Snapshots {
         first_bytes + growth_bytes + data_bytes / 8
     }
 
+    /// Returns whether the journal of a store with `data_bytes` can grow by no more than a few segments.
+    pub fn is_low_on_disk(&self, data_bytes: u64) -> bool {
+        const MARGIN_BYTES: u64 = 4 << 20;
+        self.disk.free_bytes() / 4 * 3 < self.needed_bytes(data_bytes) + MARGIN_BYTES
+    }
+
     /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown.
     pub fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes()

@@ -83,7 +83,7 @@ fn large_values_are_sent_without_a_copy() {
 #[test]
 fn responses_of_level_4_keep_their_bytes() {
     check([(
-        PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 4, status: None },
+        PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 4, status: None, space: None },
         "84 05 09 820080 04",
     )]);
 
@@ -157,9 +157,20 @@ fn messages_of_level_5_keep_their_bytes() {
         problem: Some(Problem { code, detail }),
         settings: [("k".to_owned(), "v".to_owned())].into(),
         checksum: Some(Checksum { index: 3, value: 8 }),
+        shortage: None,
     });
-    let response = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status };
+    let response = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status, space: None };
     check([(response, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
+}
+
+#[test]
+fn messages_about_disk_space_keep_their_bytes() {
+    check([(PeerRequest::Allocate(7), "820f 81 07")]);
+
+    let status = Some(Status { shortage: Some(DiskShortage::RefusesLargeWrites), ..Status::default() });
+    let space = Some(LogSpace { last: 3, free_bytes: 8, headroom_bytes: 2, is_full: true, is_stuck: false });
+    let response = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status, space };
+    check([(response, "86 05 09 820080 05 84 f6 a0 f6 01 85 03 08 02 f5 f4")]);
 }
 
 #[test]

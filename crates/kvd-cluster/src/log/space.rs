@@ -1,0 +1,83 @@
+//! Reserves, preallocates and reports the log's disk space.
+
+use std::sync::mpsc::channel;
+
+use kvd_journal::{BatchSize, Encoded, JournalSpace, Purpose, Reservation, ReserveError};
+use kvd_types::Revision;
+use tokio::sync::oneshot;
+
+use super::Log;
+use super::inbox::Command;
+use crate::protocol::wire::LogSpace;
+
+impl Log {
+    pub(crate) fn space(&self) -> &JournalSpace {
+        &self.0.space
+    }
+
+    /// Reserves disk space for an entry received from the leader. Fails if the disk is full or the log has failed.
+    ///
+    /// Any entry may use the space for deletes, because a follower cannot skip an entry. The leader keeps that space free.
+    pub(crate) async fn reserve_entry(&self, entry: &Encoded) -> Result<Reservation, ReserveError> {
+        let mut reserved = self.reserve(entry.size(), Purpose::Write).await;
+        if reserved.is_err() {
+            reserved = self.reserve(entry.size(), Purpose::Delete).await;
+        }
+
+        if let Err(ReserveError::DiskFull { .. }) = reserved {
+            self.state().has_rejected_entry = true;
+        }
+        reserved
+    }
+
+    /// Preallocates space for `bytes` of further writes. Fails if the disk is full or the log has failed.
+    pub(crate) async fn allocate(&self, bytes: u64) -> Result<(), ReserveError> {
+        self.reserve(BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write).await.map(drop)
+    }
+
+    async fn reserve(&self, size: BatchSize, purpose: Purpose) -> Result<Reservation, ReserveError> {
+        loop {
+            let last = Revision(self.state().last.map_or(0, |last| last.index));
+            match self.0.space.reserve(size, purpose, last) {
+                Err(ReserveError::Wait { .. } | ReserveError::Behind) => {
+                    let (done, allocated) = oneshot::channel();
+                    // Ignore the error if the caller has stopped waiting.
+                    self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
+                    if allocated.await.is_err() {
+                        return Err(ReserveError::Failed);
+                    }
+                }
+                reserved => return reserved,
+            }
+        }
+    }
+
+    /// Blocks until a writer whose reservation was rejected may retry.
+    pub(crate) fn ensure_space(&self) {
+        // The caller may be on a runtime thread, where blocking on a tokio channel panics.
+        let (done, allocated) = channel();
+        self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
+        // If the log has stopped, the caller's next reservation fails.
+        let _ = allocated.recv();
+    }
+
+    /// Returns what a follower reports to its leader.
+    pub(crate) fn report_space(&self) -> LogSpace {
+        let state = self.state();
+        LogSpace {
+            last: state.last.map_or(0, |last| last.index),
+            free_bytes: self.0.space.free_bytes(),
+            headroom_bytes: self.0.space.headroom(),
+            is_full: self.0.space.is_exhausted(),
+            is_stuck: state.has_rejected_entry,
+        }
+    }
+
+    /// Returns the size of the entries after `index`, or `None` if they are not all cached.
+    pub(crate) fn bytes_after(&self, index: u64) -> Option<u64> {
+        let state = self.state();
+        let count = state.last.map_or(0, |last| last.index).saturating_sub(index);
+        let first = state.newest.len().checked_sub(count as usize)?;
+        Some(state.newest.range(first..).map(|entry| entry.encoded.size().bytes() as u64).sum())
+    }
+}

@@ -1,0 +1,190 @@
+//! Tests clusters in which the followers' disks fill before the leader's, or all members share one disk.
+//!
+//! Writes must be refused before they reach the log. Reads and deletes must work at every member.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kvd_testkit::{Mount, Nodes, RespConnection, RespReply, Server, not_tested};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::cluster::trio::eventually;
+use crate::disk_usage::{kvcli, move_to_mount, set, wait_until_healthy};
+use crate::mounts::fill;
+use crate::refused_writes::{get, wait_for_report, wait_for_status};
+
+const SMALL_BYTES: usize = 5_000;
+const LARGE_BYTES: usize = 3 << 20;
+
+/// The number of keys that exist before the disks fill.
+const OLD_KEYS: usize = 12;
+
+const WRITERS: usize = 4;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    OtherFile,
+    OwnWrites,
+}
+
+fn start(partitions: Option<u16>) -> Nodes {
+    partitions.map_or_else(|| Nodes::unpartitioned(3), |partitions| Nodes::start(partitions, 3))
+}
+
+fn wait_until_settled(nodes: &Nodes, partitions: Option<u16>) {
+    wait_until_healthy(&nodes[0]);
+    if partitions.is_some() {
+        eventually(|| {
+            let places: Value = serde_json::from_slice(&get(&nodes[0], "/v1/partitions").body).unwrap();
+            let has_its_leader = |partition: &Value| partition["leader"] == partition["wanted"][0];
+            let is_settled = places["partitions"].as_array().is_some_and(|all| all.iter().all(has_its_leader));
+            if is_settled { Ok(()) } else { Err(places.to_string()) }
+        });
+    } else {
+        eventually(|| kvcli(&nodes[0], &["member", "lead", nodes.peer_address(0)]));
+    }
+}
+
+/// Moves the data of all nodes to one file system. Returns `None` if none can be mounted.
+fn move_to_shared_mount(nodes: &mut Nodes, megabytes: u32) -> Option<(Mount, TempDir)> {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = Mount::new(dir.path(), megabytes);
+    let mount = mount.inspect_err(|reason| not_tested(&format!("a small file system: {reason}"))).ok()?;
+
+    for (number, node) in nodes.iter_mut().enumerate() {
+        node.stop();
+        let name = number.to_string();
+        let moved = Command::new("mv").arg(node.data_dir()).arg(mount.path().join(&name)).status();
+        assert!(moved.unwrap().success());
+
+        symlink(dir.path().join(name), node.data_dir()).unwrap();
+        node.launch_mut().under = mount.under();
+        node.restart();
+    }
+    Some((mount, dir))
+}
+
+/// Creates a file whose removal frees some space.
+fn add_ballast(mount: &Mount) -> PathBuf {
+    let path = mount.path().join("ballast");
+    fs::write(&path, vec![0; 30 << 20]).unwrap();
+    path
+}
+
+/// Writes new keys until several have been refused, and checks that a refused write has no effect.
+fn write_until_refused(server: &Server, writer: usize, value: &str) {
+    let mut client = RespConnection::open(server.resp_address());
+    let mut refused = 0;
+    for number in 0.. {
+        let key = format!("new{writer}-{number}");
+        let RespReply::Error(error) = client.command(&["SET", &key, value]) else { continue };
+        assert!(error.starts_with("MISCONF the disk is full"), "{error}");
+        assert_eq!(client.command(&["EXISTS", &key]), RespReply::Integer(0));
+
+        refused += 1;
+        if refused == 10 {
+            return;
+        }
+    }
+}
+
+fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: usize) {
+    let mut client = RespConnection::open(nodes[0].resp_address());
+    (0..OLD_KEYS).for_each(|key| set(&mut client, key, "old"));
+    let fillers: Vec<_> = mounts.iter().map(if cause == Cause::OtherFile { fill } else { add_ballast }).collect();
+
+    let value = "x".repeat(value_bytes);
+    std::thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            let (server, value) = (&nodes[writer % 3], &value);
+            scope.spawn(move || write_until_refused(server, writer, value));
+        }
+    });
+
+    for key in 0..OLD_KEYS {
+        let mut client = RespConnection::open(nodes[key % 3].resp_address());
+        assert_eq!(client.command(&["STRLEN", &format!("key{key}")]), RespReply::Integer(3));
+        assert_eq!(client.command(&["DEL", &format!("key{key}")]), RespReply::Integer(1));
+    }
+
+    if cause == Cause::OtherFile {
+        for node in nodes.iter() {
+            wait_for_report(node, "disk", true);
+            wait_for_status(node, "/readyz?reads", 200);
+        }
+    } else {
+        assert_eq!(client.run_line("FLUSHALL"), "OK");
+        set(&mut client, 0, &value);
+    }
+
+    // A member that has been left behind cannot apply the deletes before it has more space.
+    fillers.iter().for_each(|filler| fs::remove_file(filler).unwrap());
+    (0..3).for_each(|key| set(&mut client, key, &value));
+    wait_until_healthy(&nodes[0]);
+    wait_for_report(&nodes[0], "disk", false);
+}
+
+fn check_full_followers(partitions: Option<u16>, cause: Cause, value_bytes: usize) {
+    let mut nodes = start(partitions);
+    let mounts: Option<Vec<_>> = nodes[1..].iter_mut().map(|node| move_to_mount(node, 130)).collect();
+    let Some(mounts) = mounts else { return };
+    wait_until_settled(&nodes, partitions);
+    check_full_disks(&nodes, &mounts, cause, value_bytes);
+}
+
+fn check_shared_disk(partitions: Option<u16>, cause: Cause, value_bytes: usize) {
+    let mut nodes = start(partitions);
+    let Some((mount, _dir)) = move_to_shared_mount(&mut nodes, 230) else { return };
+    wait_until_settled(&nodes, partitions);
+    check_full_disks(&nodes, &[mount], cause, value_bytes);
+}
+
+#[test]
+fn small_writes_are_refused_when_another_file_fills_the_followers() {
+    check_full_followers(None, Cause::OtherFile, SMALL_BYTES);
+}
+
+#[test]
+fn large_writes_are_refused_when_another_file_fills_the_followers() {
+    check_full_followers(None, Cause::OtherFile, LARGE_BYTES);
+}
+
+#[test]
+fn writes_are_refused_when_they_fill_the_followers() {
+    check_full_followers(None, Cause::OwnWrites, 50_000);
+}
+
+#[test]
+fn writes_are_refused_when_another_file_fills_a_shared_disk() {
+    check_shared_disk(None, Cause::OtherFile, SMALL_BYTES);
+}
+
+#[test]
+fn writes_are_refused_when_they_fill_a_shared_disk() {
+    check_shared_disk(None, Cause::OwnWrites, LARGE_BYTES);
+}
+
+#[test]
+fn partitions_refuse_writes_when_another_file_fills_two_nodes() {
+    check_full_followers(Some(4), Cause::OtherFile, SMALL_BYTES);
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn partitions_refuse_writes_that_fill_two_nodes() {
+    check_full_followers(Some(4), Cause::OwnWrites, LARGE_BYTES);
+}
+
+#[test]
+fn partitions_refuse_writes_when_another_file_fills_a_shared_disk() {
+    check_shared_disk(Some(4), Cause::OtherFile, LARGE_BYTES);
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn partitions_refuse_writes_that_fill_a_shared_disk() {
+    check_shared_disk(Some(4), Cause::OwnWrites, 50_000);
+}
