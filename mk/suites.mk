@@ -1,6 +1,6 @@
 # The tests with outside programs. tests/README.md describes them and their options.
 
-.PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel \
+.PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-balancer test-sentinel \
 	test-examples test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console \
 	test-memory test-real-size
 
@@ -30,6 +30,9 @@ test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or S
 
 test-workers: $(RELEASE_BUILD) ## Run Celery, BullMQ and Sidekiq through leader changes; takes 15 minutes
 	$(long-tests) tests/clients/workers $(FAILOVER_OPTIONS) $(call only,change,$(CHANGE)) $(addprefix --rate=,$(RATE))
+
+test-balancer: $(DEBUG_BUILD) ## Run the manual's HAProxy with full disks and vanished machines; takes 3 minutes
+	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) tests/clients/test_balancer.py
 
 test-sentinel: $(RELEASE_BUILD) ## Run Sentinel clients while the leader is killed, stopped and isolated; takes 10 minutes
 	$(long-tests) tests/clients/sentinel $(FAILOVER_OPTIONS) $(call only,fault,$(FAULT))

@@ -3,17 +3,16 @@
 No worker may exit or stop taking jobs. Planned changes must also lose no acknowledged job.
 """
 
-import re
 from dataclasses import dataclass
 
 import pytest
 
 from clients.workers.applications import HASH_TAG, LIBRARY_PROGRAMS, Application, client_environment, log, wait_for_progress
 from clients.workers.options import parametrize_libraries
+from harness.balancer import Balancer
 from harness.cluster import Cluster, Mode
-from harness.commands import ROOT, describe
-from harness.process import Lab, spawn
-from harness.programs import program
+from harness.commands import describe
+from harness.process import Lab
 from harness.server import Server
 
 DEFAULT_CHANGES = 20
@@ -35,7 +34,7 @@ def test_workers_survive_leader_changes(
     print(f"\n{cluster.mode}, {change}: {count} leader changes", flush=True)
 
     environment = client_environment(cluster.mode, pytestconfig.option.rate)
-    environment["SERVER_URL"] = start_balancer(lab, cluster)
+    environment["SERVER_URL"] = f"redis://{Balancer(lab, cluster.nodes).address}"
     applications = [Application(lab, name, environment, WORKERS_PER_LIBRARY) for name in libraries]
     wait_for_progress(applications)
 
@@ -47,21 +46,6 @@ def test_workers_survive_leader_changes(
     if scenario.is_planned:
         missing = {each.name: jobs for each in applications if (jobs := each.missing_jobs())}
         assert not missing, f"after planned changes, these acknowledged jobs did not run: {missing}"
-
-
-def start_balancer(lab: Lab, cluster: Cluster[Server]) -> str:
-    """Starts HAProxy with the manual's configuration and the test's addresses, and returns its URL."""
-    [printed] = re.findall(r"```haproxy\n(.*?)    server ", (ROOT / "docs/cluster.md").read_text(), re.DOTALL)
-    address = f"127.0.0.1:{lab.reserve_port()}"
-    servers = [f"    server {node.name} {node.resp_address} port {node.http_port}\n" for node in cluster.nodes]
-
-    # Without this limit, HAProxy sizes its tables for the machine's limit on file descriptors.
-    limits = "global\n    maxconn 400\n"
-    config = lab.directory / "haproxy.cfg"
-    config.write_text(limits + printed.replace("bind :6680", f"bind {address}") + "".join(servers))
-
-    spawn(lab, "haproxy", program("haproxy"), "-db", "-f", config)
-    return f"redis://{address}"
 
 
 @dataclass(frozen=True)
