@@ -1,6 +1,7 @@
 //! Models of how a follower passes its clients' requests to the leader, explored in every order of events.
 
 mod returns;
+mod reuse;
 mod terms;
 
 use std::collections::{BTreeSet, HashSet};
