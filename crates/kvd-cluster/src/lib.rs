@@ -56,11 +56,12 @@ pub use membership::formation::{FormationStep, NodeState, Obstacle, Probe, Surve
 pub use membership::joining::join;
 pub use membership::node_requests::{NodeRequest, NodeResponse};
 pub use net::frame::{receive, send};
-pub use net::link::{Client, Duplex, Incoming, Links, Outgoing, Purpose};
+pub use net::link::{Client, Duplex, Incoming, KEEPALIVE, Links, Outgoing, Purpose, supports_sessions};
 pub use net::peer_pool::PeerPool;
 pub use net::peer_server::serve_peer;
 pub use net::peers::{Kind, ResponseFuture, Transport};
 pub use net::rpc;
+pub use net::sessions::{READ_AHEAD_BYTES_MAX, Sessions};
 pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_entries, partitions_of, recover};
 pub use offline::past::{Moment, Past, RewindTarget, Rewound};
 pub use offline::{CheckedMember, SalvagedMember, check, salvage};

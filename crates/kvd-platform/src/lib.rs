@@ -35,8 +35,9 @@ pub use processor::prefetch;
 pub use system::{
     DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, WakeTimer, adopt_orphans,
     allow_huge_pages, are_huge_pages_allowed, barrier_on_all_threads, descendants, end_with_parent, is_exiting,
-    kernel_path, limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole, register_barrier, resident_memory,
-    set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot, unanswered,
+    kernel_path, limit_probe_interval, limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole,
+    register_barrier, resident_memory, set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot,
+    unanswered,
 };
 pub use transfer::{TRANSFERS_MAX, Transfer};
 pub use transfers::Transfers;
@@ -48,6 +49,13 @@ pub struct Unanswered {
     pub attempts: u8,
     /// The time since the remote host last sent data or an acknowledgement.
     pub silence: std::time::Duration,
+}
+
+impl Unanswered {
+    /// Returns whether the remote host has been silent for `silence_max`, despite several attempts. A single probe can be lost.
+    pub fn exceeds(self, silence_max: std::time::Duration) -> bool {
+        self.attempts >= 3 && self.silence >= silence_max
+    }
 }
 
 /// The resident memory of the process.

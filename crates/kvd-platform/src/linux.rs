@@ -100,6 +100,19 @@ pub fn unanswered(socket: RawFd) -> Option<Unanswered> {
     })
 }
 
+/// Limits the time between the retransmissions and window probes of a TCP connection. Fails before Linux 6.15.
+pub fn limit_probe_interval(socket: impl AsFd, interval: Duration) -> io::Result<()> {
+    const TCP_RTO_MAX_MS: libc::c_int = 44;
+    let socket = socket.as_fd().as_raw_fd();
+    let millis = interval.as_millis() as libc::c_int;
+    let length = size_of_val(&millis) as libc::socklen_t;
+
+    // SAFETY: the call reads `length` bytes from `millis`.
+    let status =
+        unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, (&raw const millis).cast(), length) };
+    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Limits the data that the kernel buffers for a TCP connection before sending it.
 pub fn limit_unsent_bytes(socket: impl AsFd, bytes: u32) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_notsent_lowat(bytes)

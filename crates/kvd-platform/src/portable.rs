@@ -71,6 +71,11 @@ pub fn unanswered(_socket: RawFd) -> Option<Unanswered> {
     None
 }
 
+/// Keeps the system's own interval, which can grow to minutes.
+pub fn limit_probe_interval(_socket: impl AsFd, _interval: Duration) -> io::Result<()> {
+    Ok(())
+}
+
 /// Keeps the system's own limit, which is the size of the send buffer.
 pub fn limit_unsent_bytes(_socket: impl AsFd, _bytes: u32) -> io::Result<()> {
     Ok(())

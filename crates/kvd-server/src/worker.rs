@@ -136,7 +136,7 @@ async fn serve(
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));
     }
     let resp = Rc::new(resp::service(&worker, resp));
-    let protocols = Rc::new(Services { rest: rest::Service::new(&worker, &resp), resp });
+    let protocols = Rc::new(Services { rest: rest::Service::new(&worker, &resp), resp, idle: Rc::default() });
     let services = Dispatcher { worker, protocols: Rc::clone(&protocols), stopping: watch::Sender::new(false) };
 
     let mut inquiries = server.inquiries.join();

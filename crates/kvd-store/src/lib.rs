@@ -116,6 +116,7 @@ pub use self::replicated::cluster_secret::links as cluster_links;
 pub use self::replicated::departure::{Departure, End};
 pub use self::replicated::formation::probe;
 pub use self::replicated::forwarding::Destination;
+pub use self::replicated::leader_stream::LeaderStream;
 pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
 pub use self::replicated::rejoin::{is_rejoining, may_succeed_later, resume_rejoin};
 pub use self::replicated::transfer::Admission;

@@ -34,7 +34,7 @@ use crate::protocol::control::{from_bytes, to_bytes};
 const VERSION: u32 = 1;
 
 /// The size limit of a handshake message, which comes from an unauthenticated peer.
-const GREETING_BYTES_MAX: u32 = 16 << 10;
+pub(crate) const GREETING_BYTES_MAX: u32 = 16 << 10;
 
 /// How long name resolution and the TCP handshake may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,9 +45,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long sent data may remain unacknowledged by the remote host before a pooled connection is closed.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The TCP keepalive of a connection that is not pooled. A proxied subscriber or watch can be idle for any time.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
+/// The TCP keepalive of a connection that carries no Raft messages. It closes the connection 18 seconds after the last response of
+/// the remote host, so that a forwarded request ends in time.
+pub const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(8)).with_interval(Duration::from_secs(2)).with_retries(5);
+
+/// The ALPN protocol by which a member shows that it supports [`Sessions`](crate::Sessions). Members of 0.6 ignore it.
+const SESSIONS_PROTOCOL: &[u8] = b"kvd-sessions";
 
 /// The most Raft connections that are being opened to one member at a time.
 const HANDSHAKES_MAX: usize = 32;
@@ -106,6 +110,9 @@ pub struct Client {
     /// receiving member, or if a member of 0.6 has not applied its feature level yet.
     #[n(4)]
     pub term: Option<u64>,
+    /// `Some(true)` if the connection carries [`Sessions`](crate::Sessions), provided that the receiving member supports them.
+    #[n(5)]
+    pub has_sessions: Option<bool>,
 }
 
 impl Client {
@@ -178,21 +185,24 @@ impl Links {
 
         let provider = Arc::new(default_provider());
         let versions = &[&rustls::version::TLS13];
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(vec![certified.cert.into()], key));
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(vec![certified.cert.into()], key))
+            .map_err(io::Error::other)?;
+        server.alpn_protocols = vec![SESSIONS_PROTOCOL.to_vec()];
 
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
         let verifier = Arc::new(AcceptAnyCertificate(provider));
-        let client = client
+        let mut client = client
             .map(|builder| builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
             .map_err(io::Error::other)?;
+        client.alpn_protocols = vec![SESSIONS_PROTOCOL.to_vec()];
 
         Ok(Links {
             epoch: None,
             secrets: Arc::new(Mutex::new(vec![hmac::Key::new(hmac::HMAC_SHA256, secret)])),
             connector: TlsConnector::from(Arc::new(client)),
-            acceptor: TlsAcceptor::from(Arc::new(server.map_err(io::Error::other)?)),
+            acceptor: TlsAcceptor::from(Arc::new(server)),
             handshakes: Arc::default(),
             warned: Arc::default(),
         })
@@ -330,6 +340,11 @@ impl Links {
             |secret| Proofs { connector_proof: proof(secret, b"asks"), acceptor_proof: proof(secret, b"answers") };
         Ok(self.secrets.lock().unwrap_or_else(PoisonError::into_inner).iter().map(proofs).collect())
     }
+}
+
+/// Returns whether the member at the other end of a connection supports [`Sessions`](crate::Sessions).
+pub fn supports_sessions(stream: &Outgoing) -> bool {
+    stream.get_ref().1.alpn_protocol() == Some(SESSIONS_PROTOCOL)
 }
 
 fn refuse(reason: &str) -> io::Error {

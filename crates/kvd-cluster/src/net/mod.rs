@@ -9,6 +9,7 @@
 //! | `peer_server` | The other end of those connections |
 //! | `peers` | Sends requests, and records what the responses reveal |
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
+//! | `sessions` | The sessions of proxied clients, which use a connection in turn |
 //! | `transfer` | Snapshot transfers |
 
 pub(crate) mod frame;
@@ -18,4 +19,5 @@ pub(crate) mod peer_pool;
 pub(crate) mod peer_server;
 pub(crate) mod peers;
 pub mod rpc;
+pub(crate) mod sessions;
 pub(crate) mod transfer;

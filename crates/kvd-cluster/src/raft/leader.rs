@@ -62,6 +62,13 @@ impl LeaderContact {
     }
 }
 
+impl crate::Cluster {
+    /// Returns whether this follower has missed two of the leader's heartbeats in a row.
+    pub fn has_missed_heartbeats(&self) -> bool {
+        self.leader_contact.silence() > self.leader_contact.election_timeout * 2 / 5
+    }
+}
+
 /// A member's role in Raft, and what else determines the current leader. openraft's metrics also change with every append.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Role {

@@ -8,9 +8,7 @@ use std::io;
 use std::os::fd::{AsFd, RawFd};
 use std::time::Duration;
 
-use kvd_cluster::Outgoing;
 use socket2::{SockRef, TcpKeepalive};
-use tracing::debug;
 
 /// Closes an idle connection two minutes after the last response of its remote host.
 const KEEPALIVE: TcpKeepalive =
@@ -20,9 +18,6 @@ const KEEPALIVE: TcpKeepalive =
 /// minutes, so this must be longer.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(150);
 
-/// The number of retransmissions or probes that must have had no response. A single probe can be lost.
-const ATTEMPTS_MIN: u8 = 3;
-
 /// Turns on TCP keepalive for a socket. The connections that a listener accepts inherit it.
 pub(crate) fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)
@@ -30,14 +25,5 @@ pub(crate) fn enable_keepalive(socket: impl AsFd) -> io::Result<()> {
 
 /// Returns whether the remote host of a TCP connection has stopped responding.
 pub(crate) fn has_vanished(socket: RawFd) -> bool {
-    kvd_platform::unanswered(socket)
-        .is_some_and(|unanswered| unanswered.attempts >= ATTEMPTS_MIN && unanswered.silence >= SILENCE_MAX)
-}
-
-/// Makes the kernel discard the requests that have not reached a lost leader, when the connection is closed. It would otherwise
-/// keep sending them for minutes, and they could arrive after the client's next write.
-pub(crate) fn abandon(stream: &Outgoing) {
-    if let Err(error) = stream.get_ref().0.set_zero_linger() {
-        debug!(%error, "cannot reset the connection to the leader");
-    }
+    kvd_platform::unanswered(socket).is_some_and(|unanswered| unanswered.exceeds(SILENCE_MAX))
 }

@@ -1,6 +1,7 @@
 //! A connection's byte stream over TCP, a Unix socket or TLS. It hides TLS record buffering from the rest of the
 //! server.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
@@ -9,9 +10,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use kvd_cluster::Sessions;
 use kvd_store::every;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -61,29 +63,37 @@ impl Accepted {
 /// A connection that is registered with a worker's runtime.
 pub(crate) enum Stream {
     Plain(Transport),
-    /// Boxed because it is much larger than the other variant.
+    /// Boxed because it is much larger than the other variants.
     Tls(Box<TlsStream<Transport>>),
+    /// The current session of a connection that outlives this stream.
+    Proxied(Rc<ProxiedConnection>),
+}
+
+/// A connection on which another member proxies one client after another.
+pub(crate) struct ProxiedConnection {
+    pub(crate) transport: Transport,
+    pub(crate) sessions: RefCell<Sessions<TlsStream<Transport>>>,
+}
+
+/// Moves a TLS session that `acceptor` has established from its socket to a [`Transport`].
+pub(crate) async fn move_to_transport(
+    established: TlsStream<TcpStream>,
+    acceptor: &TlsAcceptor,
+    timer: &Rc<ConnectionTimer>,
+) -> io::Result<TlsStream<Transport>> {
+    let (socket, session) = established.into_inner();
+    let transport = Transport::new(Socket::Tcp(socket), timer).await;
+
+    // The acceptor finds that the handshake is complete, and only wraps the session.
+    acceptor.accept_with(transport, |unused| *unused = session).await
 }
 
 impl Stream {
-    /// Moves a TLS session that `acceptor` has established from its socket to a [`Transport`].
-    pub(crate) async fn from_tls(
-        established: TlsStream<TcpStream>,
-        acceptor: &TlsAcceptor,
-        timer: &Rc<ConnectionTimer>,
-    ) -> io::Result<Stream> {
-        let (socket, session) = established.into_inner();
-        let transport = Transport::new(Socket::Tcp(socket), timer).await;
-
-        // The acceptor finds that the handshake is complete, and only wraps the session.
-        let stream = acceptor.accept_with(transport, |unused| *unused = session).await?;
-        Ok(Stream::Tls(Box::new(stream)))
-    }
-
     pub(crate) fn transport(&self) -> &Transport {
         match self {
             Stream::Plain(transport) => transport,
             Stream::Tls(stream) => stream.get_ref().0,
+            Stream::Proxied(proxied) => &proxied.transport,
         }
     }
 
@@ -91,7 +101,7 @@ impl Stream {
     pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Stream::Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
-            Stream::Plain(_) => None,
+            Stream::Plain(_) | Stream::Proxied(_) => None,
         }
     }
 
@@ -100,6 +110,7 @@ impl Stream {
         match self {
             Stream::Plain(transport) => transport.poll_read_ready(context),
             Stream::Tls(stream) => poll_plain_text(stream, context).map_ok(drop),
+            Stream::Proxied(proxied) => poll_plain_text(&mut *proxied.sessions.borrow_mut(), context).map_ok(drop),
         }
     }
 
@@ -107,7 +118,7 @@ impl Stream {
     pub(crate) fn poll_write_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(transport) => transport.poll_write_ready(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            _ => Pin::new(self).poll_flush(context),
         }
     }
 
@@ -120,10 +131,16 @@ impl Stream {
         if matches!(poll_fn(|context| self.poll_peek(context)).await, Ok(1..)) {
             // Unread data keeps the socket readable, so the end of the stream causes no further wake-up.
             let mut checks = every(DISCONNECT_CHECK_PERIOD);
-            while !self.transport().is_read_closed() {
+            while !self.is_read_closed() {
                 checks.tick().await;
             }
         }
+    }
+
+    /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
+    pub(crate) fn is_read_closed(&self) -> bool {
+        self.transport().is_read_closed()
+            || matches!(self, Stream::Proxied(proxied) if proxied.sessions.borrow_mut().has_input_ended())
     }
 
     /// Returns whether written data is still buffered in the TLS layer.
@@ -132,6 +149,7 @@ impl Stream {
         match self {
             Stream::Plain(_) => false,
             Stream::Tls(stream) => stream.get_ref().1.wants_write(),
+            Stream::Proxied(proxied) => proxied.sessions.borrow().get_ref().get_ref().1.wants_write(),
         }
     }
 
@@ -145,6 +163,7 @@ impl Stream {
         match self {
             Stream::Plain(transport) => transport.try_write(pieces),
             Stream::Tls(stream) => try_encrypt(stream, pieces),
+            Stream::Proxied(proxied) => try_encrypt(&mut *proxied.sessions.borrow_mut(), pieces),
         }
     }
 
@@ -153,12 +172,15 @@ impl Stream {
         match self {
             Stream::Plain(transport) => transport.poll_peek(context),
             Stream::Tls(stream) => poll_plain_text(stream, context).map_ok(|text| text.min(1)),
+            Stream::Proxied(proxied) => {
+                poll_plain_text(&mut *proxied.sessions.borrow_mut(), context).map_ok(|text| text.min(1))
+            }
         }
     }
 }
 
 /// Writes as much of `pieces` as the TLS layer accepts, once it has passed on its earlier output.
-fn try_encrypt(stream: &mut TlsStream<Transport>, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+fn try_encrypt(stream: &mut (impl AsyncWrite + Unpin), pieces: &[IoSlice<'_>]) -> io::Result<usize> {
     // A no-op waker is enough, because a caller that gets `WouldBlock` waits in `poll_write_ready`.
     let context = &mut Context::from_waker(Waker::noop());
     if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
@@ -172,7 +194,7 @@ fn try_encrypt(stream: &mut TlsStream<Transport>, pieces: &[IoSlice<'_>]) -> io:
 
 /// Returns the number of decrypted bytes available, or 0 at end of stream. A missing TLS `close_notify` is not an
 /// error, because both HTTP and RESP delimit their own requests.
-fn poll_plain_text(stream: &mut TlsStream<Transport>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+fn poll_plain_text(stream: &mut (impl AsyncBufRead + Unpin), context: &mut Context<'_>) -> Poll<io::Result<usize>> {
     match Pin::new(stream).poll_fill_buf(context).map_ok(<[u8]>::len) {
         Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
         polled => polled,
@@ -182,22 +204,28 @@ fn poll_plain_text(stream: &mut TlsStream<Transport>, context: &mut Context<'_>)
 impl AsyncRead for Stream {
     #[inline]
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(transport) => Pin::new(transport).poll_read(context, buffer),
-            Stream::Tls(stream) => match Pin::new(stream).poll_read(context, buffer) {
-                Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-                read => read,
-            },
+        let read = match self.get_mut() {
+            Stream::Plain(transport) => return Pin::new(transport).poll_read(context, buffer),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Proxied(proxied) => Pin::new(&mut *proxied.sessions.borrow_mut()).poll_read(context, buffer),
+        };
+        match read {
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => read,
         }
     }
 }
 
-/// Evaluates the same expression for both variants of `Stream`.
+/// Evaluates the same expression for all variants of `Stream`.
 macro_rules! on {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream {
             Stream::Plain($inner) => $call,
             Stream::Tls($inner) => $call,
+            Stream::Proxied(proxied) => {
+                let $inner = &mut *proxied.sessions.borrow_mut();
+                $call
+            }
         }
     };
 }

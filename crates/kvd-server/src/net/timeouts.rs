@@ -106,7 +106,7 @@ pub(crate) struct ConnectionTimer {
     /// Wakes the stream's writer when the client has read some data.
     unblocked: Cell<Option<Waker>>,
     /// Aborts the connection's task from any thread. It is set before the task first runs.
-    abort_handle: OnceCell<AbortHandle>,
+    abort_handle: OnceCell<Arc<AbortHandle>>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     unauthenticated_since: Cell<Option<Instant>>,
     /// Whether the client may stay unauthenticated. Its connection still counts towards the share of unauthenticated clients.
@@ -316,6 +316,21 @@ impl ConnectionTimer {
         self.unauthenticated_since.get().is_none() && !self.is_unverified.get()
     }
 
+    /// Returns whether the connection may serve another proxied client, after its previous one has left. Nobody must still be able
+    /// to abort it on behalf of that client. An unauthenticated client's connection closes, so that such clients stay in their share.
+    pub(crate) fn is_reusable(&self) -> bool {
+        let is_abortable = self.abort_handle.get().is_some_and(|handle| Arc::strong_count(handle) > 1);
+        let has_misbehaved = self.is_closing.get() || self.has_discarded_input.get();
+        self.is_trusted() && !is_abortable && !has_misbehaved && !self.is_streaming()
+    }
+
+    /// Gives the next client of a reused connection the timeouts of a new connection.
+    pub(crate) fn restart(&self, requires_auth: bool) {
+        self.unauthenticated_since.set(requires_auth.then(|| self.now()));
+        self.principal.take();
+        self.enter(Phase::Idle);
+    }
+
     /// Lifts the authentication deadline.
     pub(crate) fn allow_unauthenticated(&self) {
         self.is_auth_optional.set(true);
@@ -327,7 +342,7 @@ impl ConnectionTimer {
     }
 
     /// Returns a handle that aborts the connection.
-    pub(crate) fn abort_handle(&self) -> Option<AbortHandle> {
+    pub(crate) fn abort_handle(&self) -> Option<Arc<AbortHandle>> {
         self.abort_handle.get().cloned()
     }
 
@@ -477,7 +492,7 @@ impl Timeouts {
 
     /// Registers a connection with the sweep, along with the handle that aborts it.
     pub(crate) fn register(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
-        timer.abort_handle.get_or_init(|| connection);
+        timer.abort_handle.get_or_init(|| Arc::new(connection));
         self.connections.push(Rc::downgrade(timer));
     }
 

@@ -25,7 +25,7 @@ use webpki::EndEntityCert;
 
 use super::certificate::Chain;
 use super::stopping::stop_requested;
-use super::stream::{Accepted, Stream};
+use super::stream::{Accepted, Stream, move_to_transport};
 use super::timeouts::ConnectionTimer;
 use super::transport::{Socket, Transport};
 
@@ -175,7 +175,7 @@ async fn handshake(
 
     let tls = tls.ok_or_else(|| io::Error::other("there is no certificate"))?;
     let established = tls.acceptor.accept(socket).await?;
-    Stream::from_tls(established, &tls.acceptor, timer).await
+    Ok(Stream::Tls(Box::new(move_to_transport(established, &tls.acceptor, timer).await?)))
 }
 
 /// Returns the plaintext error response for a client that connects without TLS.

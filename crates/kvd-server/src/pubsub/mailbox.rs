@@ -77,7 +77,7 @@ pub(crate) struct Mailbox {
     /// Whether the mailbox has stopped accepting messages. It is written only while the queue's lock is held.
     is_closed: AtomicBool,
     waker: Waker,
-    abort_handle: Option<AbortHandle>,
+    abort_handle: Option<Arc<AbortHandle>>,
 }
 
 #[derive(Default)]
@@ -147,7 +147,7 @@ impl Mailboxes {
         &self,
         address: Option<SocketAddr>,
         waker: Waker,
-        abort_handle: Option<AbortHandle>,
+        abort_handle: Option<Arc<AbortHandle>>,
     ) -> Arc<Mailbox> {
         let (has_messages, is_closed) = Default::default();
         let mailbox =

@@ -52,7 +52,7 @@ pub(crate) struct Client {
     /// Whether the connection is sending push messages while its blocking command waits.
     is_delivering: AtomicBool,
     /// Aborts the connection's task from any thread.
-    pub(crate) abort_handle: Option<AbortHandle>,
+    pub(crate) abort_handle: Option<Arc<AbortHandle>>,
     info: Mutex<ClientInfo>,
     /// Wakes the connection's task.
     waker: Waker,
@@ -140,7 +140,7 @@ impl Client {
     pub(crate) fn new(
         connection: Option<(&ConnectionInfo, &Arc<Account>)>,
         now: Instant,
-        abort_handle: Option<AbortHandle>,
+        abort_handle: Option<Arc<AbortHandle>>,
         waker: Waker,
     ) -> Client {
         let (address, local) = connection.map_or((None, None), |(info, _)| (info.address, info.local));
@@ -339,7 +339,7 @@ impl Clients {
     /// Aborts a connection, and returns whether it was open.
     pub(crate) fn close(&self, id: u64) -> bool {
         let client = locked(&self.open).remove(&id);
-        client.and_then(|client| client.abort_handle.clone()).inspect(AbortHandle::abort).is_some()
+        client.and_then(|client| client.abort_handle.clone()).inspect(|task| task.abort()).is_some()
     }
 
     /// Describes the connections for `/v1/clients`.

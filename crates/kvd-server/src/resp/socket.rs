@@ -275,7 +275,7 @@ impl<'s> Socket<'s> {
 
     /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
     pub(super) fn is_read_closed(&self) -> bool {
-        self.stream.transport().is_read_closed()
+        self.stream.is_read_closed()
     }
 
     /// Sends the deferred replies, and waits until the client has closed its side or the connection has failed.

@@ -1,5 +1,5 @@
-//! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
-//! lives as long as the client's and the leader's term.
+//! Proxies REST requests from a follower to the leader. Each client connection has its own session on a connection to the leader,
+//! which lasts as long as the client's connection and the leader's term.
 //!
 //! A former leader *returns* a write that it has not executed. Its response has the request's body, so a follower can send the
 //! write again without keeping a copy.
@@ -17,13 +17,13 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
+use kvd_cluster::{Leader, Peer, Purpose};
 use kvd_rest::headers::Header;
 use kvd_rest::problem::Problem;
 use kvd_rest::queue;
 use kvd_rest::reads::{self, Reads};
 use kvd_rest::request::RequestHead;
-use kvd_store::{Charge, LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
+use kvd_store::{Charge, LEADER_TIMEOUT, LeaderStream, Member, STOPPING, Store, StoreError};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -325,7 +325,7 @@ pub(super) async fn proxy(
 
 /// Starts an HTTP client on a connection to the leader. The connection is dropped when that member loses leadership,
 /// because a crashed machine never closes it.
-async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<LeaderSender, Problem> {
+async fn begin(member: &Arc<Member>, stream: LeaderStream, leader: &Peer) -> Result<LeaderSender, Problem> {
     let mut stream = SharedStream::new(stream);
     let handshake = http1::Builder::new().max_buf_size(UPSTREAM_BUFFER_BYTES).handshake(TokioIo::new(stream.clone()));
     let (requests, connection) = handshake.await.map_err(|_| Problem::no_leader())?;
@@ -351,10 +351,11 @@ async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<
             }
             pending::<()>().await;
         };
-        // The connection is polled first, so that it writes a request before its write side is closed.
+        // The connection is polled first, so that it writes a request before its write side is closed. Dropping the stream
+        // ends the session.
         tokio::select! {
             biased;
-            ended = connection => {
+            ended = connection.without_shutdown() => {
                 if let Err(error) = ended {
                     debug!(%error, "connection to the leader failed");
                 }

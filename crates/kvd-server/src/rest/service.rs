@@ -93,6 +93,8 @@ impl Service {
         timer: &Rc<ConnectionTimer>,
         is_private: bool,
     ) -> HttpClientState {
+        // A reused connection must not be aborted for the export of its previous client.
+        self.exports.borrow_mut().retain(|export| export.timer.as_ptr() != Rc::as_ptr(timer));
         HttpClientState::new(info, timer, &self.anyone, is_private.then_some(&self.owner))
     }
 

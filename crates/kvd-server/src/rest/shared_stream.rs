@@ -6,22 +6,20 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use kvd_cluster::Outgoing;
+use kvd_store::LeaderStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::net::liveness::abandon;
 
 /// A handle to the connection. All handles must be used by one task, because the connection stores one waker.
 #[derive(Clone)]
-pub(super) struct SharedStream(Rc<RefCell<Outgoing>>);
+pub(super) struct SharedStream(Rc<RefCell<LeaderStream>>);
 
 impl SharedStream {
-    pub(super) fn new(stream: Outgoing) -> SharedStream {
+    pub(super) fn new(stream: LeaderStream) -> SharedStream {
         SharedStream(Rc::new(RefCell::new(stream)))
     }
 
     pub(super) fn abandon(&self) {
-        abandon(&self.0.borrow());
+        self.0.borrow_mut().abandon();
     }
 }
 

@@ -213,7 +213,7 @@ impl Socket {
         if matches!(poll_fn(|context| self.borrow().peek(context)).await, Ok(1..)) {
             // A pipelined request keeps the socket readable, so the end of the stream causes no further wake-up.
             let mut checks = interval(DISCONNECT_CHECK_PERIOD);
-            while !self.borrow().stream.inner().transport().is_read_closed() {
+            while !self.borrow().stream.inner().is_read_closed() {
                 checks.tick().await;
             }
         }

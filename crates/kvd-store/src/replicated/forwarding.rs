@@ -4,15 +4,23 @@
 //! carries the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model. Changes of
 //! anything but keys are checked when Raft appends them (see [`kvd_cluster::Cluster::confine`]).
 
-use futures_util::future::BoxFuture;
-use kvd_cluster::{Client, Outgoing, Peer, Purpose};
-use tracing::debug;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Instant;
 
+use futures_util::future::BoxFuture;
+use kvd_cluster::{Client, Leader, Peer, Purpose};
+use tracing::warn;
+
+use super::leader_stream::{LeaderStream, prepare};
 use super::member::{LEADER_TIMEOUT, Member};
 use crate::error::StoreError;
+use crate::util::locked;
+
+const CANNOT_CONNECT: &str = "cannot connect to the leader";
 
 /// The leader to which a client's requests are forwarded.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Destination {
     pub peer: Peer,
     /// The term that the requests carry.
@@ -26,55 +34,79 @@ impl Member {
     /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
     /// until `LEADER_TIMEOUT`.
     pub fn connect<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         is_forwarded: bool,
         purpose_of: PurposeOf,
         client: &'a Client,
-    ) -> BoxFuture<'a, Result<Option<(Destination, Outgoing)>, StoreError>> {
+    ) -> BoxFuture<'a, Result<Option<(Destination, LeaderStream)>, StoreError>> {
         Box::pin(async move {
             let connecting = async {
                 loop {
                     let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
                     tokio::select! {
-                        connected = self.connect_to(peer.clone(), purpose_of, client) => match connected {
-                            Ok(connected) => return Ok(Some(connected)),
-                            Err(error) => debug!(%error, "cannot connect to the leader"),
+                        connected = self.connect_to(peer.clone(), purpose_of, client) => if connected.is_some() {
+                            return Ok(connected);
                         },
                         () = self.wait_leader_change(Some(&peer)) => {}
                     }
                     self.wait_leader_change_briefly(&peer).await;
                 }
             };
-            tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+            tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or_else(|_| {
+                // A handshake that hangs has not logged a failure yet.
+                if let Leader::Remote(peer) = self.leader() {
+                    self.warn_of_connection(&peer, CANNOT_CONNECT, &ErrorKind::TimedOut.into());
+                }
+                Err(StoreError::NoLeader)
+            })
         })
     }
 
     /// Connects to the leader, even if that is this member.
     pub fn connect_anywhere<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         purpose_of: PurposeOf,
         client: &'a Client,
-    ) -> BoxFuture<'a, Result<(Destination, Outgoing), StoreError>> {
+    ) -> BoxFuture<'a, Result<(Destination, LeaderStream), StoreError>> {
         Box::pin(async move {
             if let Some(connected) = self.connect(false, purpose_of, client).await? {
                 return Ok(connected);
             }
 
             let peer = self.cluster().peer().ok_or(StoreError::NoLeader)?;
-            self.connect_to(peer, purpose_of, client).await.map_err(|_| StoreError::NoLeader)
+            self.connect_to(peer, purpose_of, client).await.ok_or(StoreError::NoLeader)
         })
     }
 
+    /// Begins a session for `client` on an idle connection, or on a new one. Logs a failure.
     async fn connect_to(
-        &self,
+        self: &Arc<Self>,
         peer: Peer,
         purpose_of: PurposeOf,
         client: &Client,
-    ) -> std::io::Result<(Destination, Outgoing)> {
-        let term = self.cluster().term();
-        let stream =
-            self.links().connect(&peer.address, &purpose_of(Client { term: Some(term), ..client.clone() })).await?;
-        Ok((Destination { peer, term }, stream))
+    ) -> Option<(Destination, LeaderStream)> {
+        let destination = Destination { peer, term: self.cluster().term() };
+        let purpose = purpose_of(Client { term: Some(destination.term), has_sessions: Some(true), ..client.clone() });
+
+        let connecting = async {
+            if !self.cluster().has_missed_heartbeats()
+                && let Some(sessions) = self.leader_pool.take(&destination, &purpose).await
+            {
+                return Ok(sessions);
+            }
+            prepare(self.links().connect(&destination.peer.address, &purpose).await?)
+        };
+        let connected = connecting.await;
+
+        let sessions = connected.inspect_err(|error| self.warn_of_connection(&destination.peer, CANNOT_CONNECT, error));
+        Some((destination.clone(), LeaderStream::new(self, destination, sessions.ok()?)))
+    }
+
+    /// Logs the failure of a connection to the leader, unless another one has been logged within the last minute.
+    pub(super) fn warn_of_connection(&self, leader: &Peer, event: &str, error: &io::Error) {
+        if let Some(times) = locked(&self.connection_failures).add(Instant::now()) {
+            warn!(%error, leader = leader.address, times, "{event}: forwarded requests can wait or fail");
+        }
     }
 
     /// Returns whether a connection to `destination` can carry further requests.

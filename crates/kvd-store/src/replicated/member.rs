@@ -20,6 +20,8 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::cluster_secret::Secrets;
+use super::leader_pool::LeaderPool;
+use crate::RepeatedFailure;
 use crate::data_dir::FORMING_FILE;
 use crate::error::StoreError;
 use crate::local::snapshots::OnSnapshot;
@@ -57,6 +59,9 @@ pub struct Member {
     cluster: Arc<Cluster>,
     links: Links,
     leader: watch::Receiver<Leader>,
+    pub(super) leader_pool: LeaderPool,
+    /// Limits the warnings about connections to the leader.
+    pub(super) connection_failures: Mutex<RepeatedFailure>,
     /// Set at shutdown to end streaming responses that are proxied from another member.
     is_stopping: watch::Sender<bool>,
     /// The cluster's runtime. `None` after shutdown, and for a replica, which uses its node's runtime.
@@ -118,6 +123,8 @@ impl Member {
             cluster,
             links,
             leader,
+            leader_pool: LeaderPool::default(),
+            connection_failures: Mutex::default(),
             is_stopping,
             runtime,
             handle,

@@ -184,6 +184,7 @@ fn the_purposes_of_connections_keep_their_bytes() {
         (Purpose::Resp(client(Some(true))), "8202 81 83 63613a31 81616e f5"),
         (Purpose::Resp(Client { marker: Some("m".to_owned()), ..client(None) }), "8202 81 84 63613a31 81616e f6 616d"),
         (Purpose::Rest(Client { term: Some(7), ..client(None) }), "8201 81 85 63613a31 81616e f6 f6 07"),
+        (Purpose::Rest(Client { has_sessions: Some(true), ..client(None) }), "8201 81 86 63613a31 81616e f6 f6 f6 f5"),
         (Purpose::Replicas(7), "8203 81 07"),
         (Purpose::Calls, "8204 80"),
     ]);

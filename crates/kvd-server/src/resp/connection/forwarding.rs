@@ -104,7 +104,9 @@ impl Connection<'_> {
         buffers: &mut IoBuffers,
     ) -> io::Result<bool> {
         let (Some(store), Some(member)) = (self.session.store, self.session.server.member()) else { return Ok(false) };
-        if !has_input {
+        if self.upstream.as_ref().is_some_and(|upstream| upstream.stream.is_lost()) {
+            // This member has the session's state, so the next write can use another connection.
+        } else if !has_input {
             // A leader that is still in office has closed the connection on purpose, as for CLIENT KILL.
             self.session.settle();
             let confirmed = timeout(member.cluster().election_timeout(), store.wait_read_index()).await;

@@ -2,15 +2,15 @@
 //!
 //! A follower serves connection commands and reads of named keys itself. At the first request that needs the leader, or at a
 //! read before it in the same pipeline, it starts relaying the connection byte for byte. It takes the connection back as soon as
-//! the leader has served everything and keeps no transaction or subscription for it. The connection to the leader stays open for
-//! the next write.
+//! the leader has served everything and keeps no transaction or subscription for it. The session on the leader stays open for
+//! the next write, and its connection then serves other clients.
 //!
 //! After a planned transfer, the former leader hands the connection back with the requests that it has not executed. After any
 //! other change of leader, a connection that is being relayed is closed. `kvd-cluster/tests/forwarding` has a model.
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `upstream` | Opening the connection to the leader |
+//! | `upstream` | Beginning a session on the leader |
 //! | `relay` | Copying the bytes in both directions |
 //! | `hand_back` | The leader's messages that return a connection |
 //! | `state` | The state that moves with a connection |
@@ -40,7 +40,6 @@ pub(crate) use self::upstream::Upstream;
 use super::session::Session;
 use super::session::blocked::MovableRequest;
 use super::socket::Socket;
-use crate::net::liveness::abandon;
 use crate::net::stopping::stop_requested;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::{ServerState, State};
@@ -132,7 +131,7 @@ impl Downstream<'_, '_> {
                 biased;
                 is_served = relay.run(socket, stream, release_input, stop_requested(stopping)) => is_served?,
                 () = member.wait_leader_change_with_grace(&leader.peer) => {
-                    abandon(stream);
+                    stream.abandon();
                     false
                 }
             };

@@ -1,13 +1,12 @@
-//! A follower's connection to the leader for one client.
+//! A follower's session on the leader for one client.
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_cluster::{Client, Outgoing, Purpose};
-use kvd_store::{Destination, Member};
-use tokio::io::AsyncBufRead as _;
+use kvd_cluster::{Client, Purpose};
+use kvd_store::{Destination, LeaderStream, Member};
 use tokio::time::timeout;
 
 use super::hand_back::Marker;
@@ -19,7 +18,7 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Upstream {
     pub(crate) leader: Destination,
-    pub(super) stream: Outgoing,
+    pub(crate) stream: LeaderStream,
     pub(super) marker: Marker,
     /// The length of all requests that this connection has carried.
     pub(super) relayed_bytes: u64,
@@ -35,7 +34,7 @@ pub(super) enum Opened {
 
 impl Upstream {
     /// Connects to the leader, and gives the new session there the state of `session`.
-    pub(super) async fn open(session: &Session<'_>, member: &Member) -> io::Result<Opened> {
+    pub(super) async fn open(session: &Session<'_>, member: &Arc<Member>) -> io::Result<Opened> {
         let Some(origin) = session.origin else { return Ok(Opened::LeaderChanged) };
         if !ConnectionState::can_move(session) {
             return Err(io::Error::other(
@@ -57,9 +56,6 @@ impl Upstream {
 
     /// Waits until the leader sends something, such as a push message. Returns `false` if it closes the connection instead.
     pub(crate) async fn has_input(&mut self) -> bool {
-        poll_fn(|context| {
-            Pin::new(&mut self.stream).poll_fill_buf(context).map(|input| input.is_ok_and(|input| !input.is_empty()))
-        })
-        .await
+        poll_fn(|context| self.stream.poll_has_input(context)).await
     }
 }
