@@ -1,5 +1,7 @@
 //! The operations that the benchmark measures, their targets, and the checks of their replies.
 
+use std::net::SocketAddr;
+
 use anyhow::{anyhow, bail, ensure};
 use clap::ValueEnum;
 use kvd_client::blocking;
@@ -28,6 +30,7 @@ const INCREMENT: Script =
 pub(super) enum Operation {
     Write,
     RestWrite,
+    FirstWrite,
     Read,
     RestRead,
     GetExpire,
@@ -46,6 +49,7 @@ impl Operation {
         match self {
             Operation::Write => "A write",
             Operation::RestWrite => "A write over REST",
+            Operation::FirstWrite => "A write on a new connection",
             Operation::Read => "A read",
             Operation::RestRead => "A read over REST",
             Operation::GetExpire => "GET and EXPIRE in one pipeline",
@@ -64,6 +68,7 @@ impl Operation {
     pub(super) fn targets(self) -> Option<[f64; 2]> {
         match self {
             Operation::Write | Operation::RestWrite | Operation::GetExpire => Some([1.25, 2.35]),
+            Operation::FirstWrite => Some([1.3, 2.4]),
             Operation::Read | Operation::RestRead => Some([1.2, 1.2]),
             Operation::Multi => Some([1.3, 5.6]),
             Operation::Watch => Some([2.5, 5.8]),
@@ -91,6 +96,7 @@ impl Operation {
 pub(super) struct Session {
     operation: Operation,
     plain: Box<dyn Client>,
+    resp_address: SocketAddr,
     resp: Resp,
     rest: Option<blocking::Client>,
     /// A key that was set before the benchmark, and whose value never changes.
@@ -107,10 +113,12 @@ impl Session {
     pub(super) fn new(operation: Operation, group: &Group, member: usize, key_number: u64) -> Session {
         let loaded_key = load::key(key_number);
         let is_rest = matches!(operation, Operation::RestWrite | Operation::RestRead);
+        let resp_address = group.system.client_address(group.name(member));
         Session {
             operation,
             plain: group.system.client(group.name(member)),
-            resp: Resp::new(group.system.client_address(group.name(member))),
+            resp_address,
+            resp: Resp::new(resp_address),
             rest: is_rest.then(|| group.client(member)),
             own_key: format!("{{{loaded_key}}}{:x}", rand::random::<u64>()),
             loaded_key,
@@ -129,6 +137,10 @@ impl Session {
             Operation::Read | Operation::PartitionedRead => {
                 let found = self.plain.get(&self.loaded_key).map_err(failed)?;
                 expect(found, Some(loaded_value()))
+            }
+            Operation::FirstWrite => {
+                let command = vec!["SET", &self.own_key, "value"];
+                exchange(&mut Resp::new(self.resp_address), &[command], &[Reply::Done])
             }
             Operation::RestWrite => expect(self.rest().set(&self.own_key, value(self.turn))?.created, self.turn == 1),
             Operation::RestRead => {
