@@ -13,10 +13,11 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tracing::warn;
+use tracing::{Span, warn};
 
 use crate::log::Log;
 use crate::net::peers::Peers;
+use crate::net::reachability::Reachability;
 use crate::net::transfer::{Download, Uploads};
 use crate::protocol::control::Peer;
 use crate::protocol::halt::Halt;
@@ -43,7 +44,8 @@ pub struct MemberInfo {
     pub last_contact: Option<Duration>,
     /// The estimated offset of the member's clock from the local clock, in ms. Positive if it is ahead.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether the member reports a problem, such as a full disk. Only available on the leader.
+    /// Whether the member reports a problem, such as a full disk, or has more broken links than the local member. Only
+    /// available on the leader.
     pub has_problem: bool,
 }
 
@@ -57,6 +59,10 @@ pub struct Cluster {
     pub(crate) read_context: Arc<reads::ReadContext>,
     pub(crate) reads: Reads,
     pub(crate) peers: Peers,
+    /// The links between the servers. A replica shares them with the node group.
+    pub(crate) reachability: watch::Sender<Reachability>,
+    /// Whether this member is a replica of a partition.
+    pub(crate) is_replica: bool,
     pub(crate) leader: watch::Receiver<Leader>,
     /// Set once a leader has replicated to this member since it started.
     pub(crate) has_followed_leader: watch::Sender<bool>,
@@ -94,6 +100,11 @@ impl Cluster {
     /// How long the leader must be silent before a follower starts an election.
     pub fn election_timeout(&self) -> Duration {
         self.election_timeout
+    }
+
+    /// Returns the span that names this member's partition in the log.
+    pub fn span(&self) -> &Span {
+        &self.applier.span
     }
 
     pub fn engine(&self) -> &Engine {
@@ -263,7 +274,9 @@ impl Cluster {
                 .map(|_| last.saturating_sub(matched_index(&metrics, *id).unwrap_or(0))),
             last_contact: self.last_contact(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
-            has_problem: self.peers.followers.has_problem(*id, self.silence()) || self.has_other_data(*id),
+            has_problem: self.peers.followers.has_problem(*id, self.silence())
+                || self.has_other_data(*id)
+                || self.reachability.borrow().is_worse(&peer.address),
         };
         membership.nodes().map(describe).collect()
     }

@@ -18,7 +18,7 @@
 //! | `start` | Starts a member |
 //! | `operations/` | Requests of other members, leadership transfers, catching up and log compaction |
 //! | `placement/` | Replica moves, zones and client addresses |
-//! | `health/` | Alarms, and the task that repairs the group |
+//! | `health/` | Alarms, probes of the links, and the task that repairs the group |
 //! | `membership/` | Forming a cluster, and adding and removing members |
 //! | `offline/` | Bootstrapping, checking, salvaging and rewinding a data directory |
 //! | `cluster` | [`Cluster`], the state of a running member |
@@ -60,6 +60,8 @@ pub use net::link::{Client, Duplex, Incoming, KEEPALIVE, Links, Outgoing, Purpos
 pub use net::peer_pool::PeerPool;
 pub use net::peer_server::serve_peer;
 pub use net::peers::{Kind, ResponseFuture, Transport};
+pub use net::reachability::Reachability;
+pub use net::relay::relay;
 pub use net::rpc;
 pub use net::sessions::{READ_AHEAD_BYTES_MAX, Sessions};
 pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, bootstrap_with_entries, partitions_of, recover};

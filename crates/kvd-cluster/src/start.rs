@@ -13,10 +13,11 @@ use tokio::sync::{Semaphore, watch};
 use tracing::Instrument as _;
 
 use crate::cluster::{Cluster, Tasks};
-use crate::health::supervisor;
+use crate::health::{probes, supervisor};
 use crate::log::{Log, SharedThread, Store};
 use crate::net::network::Network;
 use crate::net::peers::{Peers, Transport};
+use crate::net::reachability::Reachability;
 use crate::net::transfer::Uploads;
 use crate::protocol::control::{ClusterMetadata, LogPosition};
 use crate::raft::applier::{LogApplier, OnEntries};
@@ -37,6 +38,7 @@ pub(crate) struct Hosted<'a> {
     pub(crate) logs: &'a SharedThread,
     pub(crate) load: Arc<Load>,
     pub(crate) download_permits: Arc<Semaphore>,
+    pub(crate) reachability: watch::Sender<Reachability>,
     /// The feature level of the node group.
     pub(crate) level_max: watch::Receiver<u32>,
 }
@@ -110,6 +112,8 @@ impl Cluster {
         let campaigns_from = Instant::now() + settings.lease();
         let load = hosted.as_ref().map(|hosted| Arc::clone(&hosted.load));
         let download_permits = hosted.as_ref().map(|hosted| Arc::clone(&hosted.download_permits));
+        let is_replica = hosted.is_some();
+        let reachability = hosted.as_ref().map_or_default(|hosted| hosted.reachability.clone());
         let network = Network {
             peers: peers.clone(),
             applier: Arc::clone(&applier),
@@ -158,6 +162,8 @@ impl Cluster {
             read_context,
             reads,
             peers,
+            reachability,
+            is_replica,
             leader,
             has_followed_leader: watch::Sender::new(false),
             has_left: watch::Sender::new(false),
@@ -176,6 +182,9 @@ impl Cluster {
             tasks: Mutex::default(),
         });
 
+        if !is_replica {
+            tokio::spawn(probes::run(Arc::downgrade(&cluster), election_timeout));
+        }
         let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
         let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
         *cluster.tasks() = Some(Tasks { proposer, supervisor, is_replaced });

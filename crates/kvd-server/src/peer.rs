@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures_util::future::LocalBoxFuture;
 use kvd_cluster::{
-    Client, EXPIRED_TERM, Incoming, KEEPALIVE, NodeRequest, Purpose, Sessions, no_replica, rpc, serve_peer,
+    Client, EXPIRED_TERM, Incoming, KEEPALIVE, NodeRequest, Purpose, Sessions, no_replica, relay, rpc, serve_peer,
 };
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Member, Protocols, RespBatch, ScriptCommand, Store};
 use socket2::SockRef;
@@ -102,6 +102,16 @@ pub(crate) async fn serve(
     }
 
     match purpose {
+        Purpose::Relay(address) => {
+            let is_member = member.cluster().members().iter().any(|other| other.address == address);
+            anyhow::ensure!(is_member, "cannot relay a connection to {address}, because no member has that address");
+            timer.set_authenticated();
+            timer.request_begins();
+            tokio::select! {
+                ended = relay(incoming, &address) => Ok(ended?),
+                _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+            }
+        }
         Purpose::Members | Purpose::Replicas(_) | Purpose::Groups | Purpose::Node => unreachable!("served above"),
         Purpose::Calls => {
             let Some(store) = services.rest.worker.store().filter(|store| store.partitions().is_some()) else {

@@ -2,10 +2,12 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `probes` | Tests the links to the other members |
 //! | `query` | Gets the health from the leader |
 //! | `refusals` | The reasons why writes are refused |
 //! | `supervisor` | The periodic task that repairs the group |
 
+pub(crate) mod probes;
 pub(crate) mod query;
 pub(crate) mod refusals;
 pub(crate) mod supervisor;
@@ -49,7 +51,7 @@ impl Cluster {
 
     /// Returns the reason why this member cannot serve or is stuck, if there is one.
     pub fn own_alarm(&self) -> Option<Alarm> {
-        let Problem { code, detail } = self.own_problem()?;
+        let Problem { code, detail } = self.own_problem().or_else(|| self.leader_link_problem())?;
         Some(Alarm { member: self.id(), address: self.peer().unwrap_or_default().address, code, detail })
     }
 
@@ -131,7 +133,8 @@ impl Cluster {
             health.current += u32::from(member.is_voter && member_problem.is_none());
 
             let settings = status.and_then(|status| settings_problem(&local_status.settings, &status.settings));
-            health.alarms.extend(member_problem.into_iter().chain(settings).map(|problem| alarm(member, problem)));
+            let problems = [member_problem, settings, self.link_problem(&member.address)];
+            health.alarms.extend(problems.into_iter().flatten().map(|problem| alarm(member, problem)));
         }
 
         if let Some(leader) = members.iter().find(|member| member.id == self.id())

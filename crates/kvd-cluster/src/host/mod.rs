@@ -93,6 +93,7 @@ impl Host {
                 logs: &self.logs,
                 load: Arc::clone(&self.load),
                 download_permits: Arc::clone(&self.download_permits),
+                reachability: self.nodes.reachability.clone(),
                 level_max,
             };
 

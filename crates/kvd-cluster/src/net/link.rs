@@ -37,7 +37,7 @@ const VERSION: u32 = 1;
 pub(crate) const GREETING_BYTES_MAX: u32 = 16 << 10;
 
 /// How long name resolution and the TCP handshake may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the TLS handshake and the greeting may take. A busy member needs time, and a retry would only add to its load.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,6 +89,9 @@ pub enum Purpose {
     /// Requests between the replicas of all partitions. See [`Host`](crate::Host).
     #[n(6)]
     Groups,
+    /// Another connection, which the receiver passes on to the member at this address. See [`relay`](crate::relay).
+    #[n(7)]
+    Relay(#[n(0)] String),
 }
 
 /// The identity of a proxied client, as seen by the member that it is connected to.
@@ -244,11 +247,15 @@ impl Links {
     /// Opens a connection for a pool. It is closed within seconds if the remote host becomes unreachable.
     pub(crate) async fn connect_with_keepalive(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let stream = self.connect(address, purpose).await?;
-        let socket = SockRef::from(stream.get_ref().0);
-        let keepalive = TcpKeepalive::new().with_time(UNACKNOWLEDGED_TIMEOUT).with_interval(UNACKNOWLEDGED_TIMEOUT / 5);
-        socket.set_tcp_keepalive(&keepalive)?;
-        kvd_platform::set_unacknowledged_timeout(&*socket, UNACKNOWLEDGED_TIMEOUT)?;
+        detect_loss(stream.get_ref().0)?;
         Ok(stream)
+    }
+
+    /// Works like `connect_with_keepalive`, but connects through the member at `relay`.
+    pub(crate) async fn connect_through(&self, relay: &str, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
+        let stream = self.connect_with_keepalive(relay, &Purpose::Relay(address.to_owned())).await?;
+        let (socket, _) = stream.into_inner();
+        timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
     async fn greet(&self, socket: TcpStream, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
@@ -345,6 +352,13 @@ impl Links {
 /// Returns whether the member at the other end of a connection supports [`Sessions`](crate::Sessions).
 pub fn supports_sessions(stream: &Outgoing) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(SESSIONS_PROTOCOL)
+}
+
+/// Makes the kernel close a connection within seconds if the remote host becomes unreachable.
+pub(crate) fn detect_loss(socket: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new().with_time(UNACKNOWLEDGED_TIMEOUT).with_interval(UNACKNOWLEDGED_TIMEOUT / 5);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
+    kvd_platform::set_unacknowledged_timeout(socket, UNACKNOWLEDGED_TIMEOUT)
 }
 
 fn refuse(reason: &str) -> io::Error {

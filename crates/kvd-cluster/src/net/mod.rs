@@ -8,6 +8,8 @@
 //! | `peer_pool` | One connection for each member and kind of request |
 //! | `peer_server` | The other end of those connections |
 //! | `peers` | Sends requests, and records what the responses reveal |
+//! | `reachability` | Which members can reach each other |
+//! | `relay` | Connections through a third member |
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
 //! | `sessions` | The sessions of proxied clients, which use a connection in turn |
 //! | `transfer` | Snapshot transfers |
@@ -18,6 +20,8 @@ pub(crate) mod network;
 pub(crate) mod peer_pool;
 pub(crate) mod peer_server;
 pub(crate) mod peers;
+pub(crate) mod reachability;
+pub(crate) mod relay;
 pub mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod transfer;

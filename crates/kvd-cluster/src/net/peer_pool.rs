@@ -6,12 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvd_journal::GatherBuffer;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{timeout, timeout_at};
@@ -36,6 +39,8 @@ pub struct PeerPool {
     purpose: Purpose,
     /// The connections by the address of their member.
     handles: Mutex<BTreeMap<String, Vec<Arc<ConnectionHandle>>>>,
+    /// Where `try_connect` has last reached each member, so that it resolves a name only after a failure.
+    resolved: Arc<Mutex<BTreeMap<String, SocketAddr>>>,
 }
 
 /// The handle of a connection's task.
@@ -55,7 +60,8 @@ struct Request {
 impl PeerPool {
     /// Creates the connections of a member, or of a replica of `partition`. Each opens at its first request.
     pub fn new(links: Links, partition: Option<u16>) -> PeerPool {
-        PeerPool { links, purpose: partition.map_or(Purpose::Members, Purpose::Replicas), handles: Mutex::default() }
+        let purpose = partition.map_or(Purpose::Members, Purpose::Replicas);
+        PeerPool { links, purpose, handles: Mutex::default(), resolved: Arc::default() }
     }
 
     fn connection(&self, address: &str, kind: Kind) -> Arc<ConnectionHandle> {
@@ -102,6 +108,24 @@ impl Transport for PeerPool {
 
     fn reconnect(&self, peer: &Peer) {
         self.handles.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer.address);
+    }
+
+    /// Only the TCP handshake is tested. The kernel completes it, so a busy member does not look unreachable.
+    fn try_connect(&self, peer: &Peer, within: Duration) -> BoxFuture<'static, io::Result<()>> {
+        let resolved = Arc::clone(&self.resolved);
+        let address = peer.address.clone();
+        let connecting = async move {
+            let known = resolved.lock().unwrap_or_else(PoisonError::into_inner).remove(&address);
+            let socket = match known {
+                Some(known) => TcpStream::connect(known).await?,
+                None => TcpStream::connect(&address).await?,
+            };
+            resolved.lock().unwrap_or_else(PoisonError::into_inner).insert(address, socket.peer_addr()?);
+
+            // A reset leaves no port in TIME_WAIT.
+            socket.set_zero_linger()
+        };
+        Box::pin(async move { timeout(within, connecting).await.map_err(|_| ErrorKind::TimedOut)? })
     }
 }
 
@@ -231,7 +255,6 @@ async fn send_requests<'w>(
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::BoxFuture;
     use futures_util::stream::{FuturesOrdered, StreamExt as _};
     use tokio::net::TcpListener;
     use tokio::sync::Barrier;

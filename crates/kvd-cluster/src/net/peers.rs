@@ -1,12 +1,13 @@
 //! Sends requests to other members, and records what every response reveals about its sender. A [`Transport`] moves the bytes.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvd_journal::GatherBuffer;
 use tokio::sync::watch;
 
@@ -42,6 +43,8 @@ pub enum Kind {
     Health,
     /// The read index requests of one thread.
     Reads(usize),
+    /// Tests of the link.
+    Probe,
 }
 
 impl Kind {
@@ -51,7 +54,7 @@ impl Kind {
         match self {
             Kind::Log => APPENDS_MAX,
             Kind::Reads(_) => ROUNDS_MAX,
-            Kind::Heartbeat | Kind::Snapshot | Kind::Change | Kind::Health => 1,
+            Kind::Heartbeat | Kind::Snapshot | Kind::Change | Kind::Health | Kind::Probe => 1,
         }
     }
 }
@@ -65,6 +68,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Makes the next requests to a member resolve its address and connect again.
     fn reconnect(&self, _peer: &Peer) {}
+
+    /// Opens a new connection to a member, and closes it again.
+    fn try_connect(&self, _peer: &Peer, _within: Duration) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(ready(Ok(())))
+    }
 }
 
 #[derive(Clone)]

@@ -13,12 +13,13 @@ use futures_util::future::BoxFuture;
 use kvd_journal::GatherBuffer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Mutex as AsyncMutex, oneshot};
+use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::net::frame::{self, BUFFER_BYTES, Body, Contiguous};
 use crate::net::link::{Duplex, Links, Purpose};
+use crate::net::reachability::Reachability;
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,40 +34,63 @@ pub(crate) enum Flush {
     AfterOtherTasks,
 }
 
-/// A connection pool, owned by one thread or task.
+/// A connection pool, owned by one thread or task. While the direct link to a node is broken, it connects through a third node.
 pub struct RpcPool {
     links: Links,
+    reachability: watch::Receiver<Reachability>,
     by_address: Mutex<HashMap<String, Slot>>,
 }
 
-/// A pool entry. It stays locked while connecting, so that concurrent callers share one connection.
-type Slot = Arc<AsyncMutex<Option<Arc<RpcConnection>>>>;
+/// A pool entry. Its connection stays locked while connecting, so that concurrent callers share one.
+#[derive(Clone, Default)]
+struct Slot {
+    /// The address of the node through which the connection goes.
+    relay: Option<Arc<str>>,
+    connection: Arc<AsyncMutex<Option<Arc<RpcConnection>>>>,
+}
 
 impl RpcPool {
     /// Creates an empty pool.
-    pub fn new(links: Links) -> RpcPool {
-        RpcPool { links, by_address: Mutex::default() }
+    pub fn new(links: Links, reachability: watch::Receiver<Reachability>) -> RpcPool {
+        RpcPool { links, reachability, by_address: Mutex::default() }
     }
 
     /// Returns the connection to a node, connecting first if necessary.
     pub async fn connection(&self, address: &str) -> io::Result<Arc<RpcConnection>> {
-        let slot = {
-            let mut slots = locked(&self.by_address);
-            slots.get(address).cloned().unwrap_or_else(|| Arc::clone(slots.entry(address.to_owned()).or_default()))
-        };
-
-        let mut slot = slot.lock().await;
-        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
+        let Slot { relay, connection } = self.slot(address);
+        let mut pooled = connection.lock().await;
+        if let Some(connection) = pooled.as_ref().filter(|connection| connection.is_open()) {
             return Ok(Arc::clone(connection));
         }
-        let connection = self.connect(address).await?;
-        Ok(Arc::clone(slot.insert(Arc::new(connection))))
+
+        let connection = self.connect(relay.as_deref(), address).await?;
+        Ok(Arc::clone(pooled.insert(Arc::new(connection))))
     }
 
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<RpcConnection>> {
+    /// Returns the entry for the current route to a node. The calls on an earlier route keep their connection until they end.
+    fn slot(&self, address: &str) -> Slot {
+        let reachability = self.reachability.borrow();
+        let relay = reachability.relay_to(address);
+
+        let mut slots = locked(&self.by_address);
+        if let Some(slot) = slots.get(address).filter(|slot| slot.relay.as_deref() == relay) {
+            return slot.clone();
+        }
+        let slot = Slot { relay: relay.map(Arc::from), ..Slot::default() };
+        slots.insert(address.to_owned(), slot.clone());
+        slot
+    }
+
+    fn connect<'a>(&'a self, relay: Option<&'a str>, address: &'a str) -> BoxFuture<'a, io::Result<RpcConnection>> {
         Box::pin(async move {
-            let stream =
-                timeout(CONNECT_TIMEOUT, self.links.connect_with_keepalive(address, &Purpose::Calls)).await??;
+            let connecting = async {
+                match relay {
+                    Some(relay) => self.links.connect_through(relay, address, &Purpose::Calls).await,
+                    None => self.links.connect_with_keepalive(address, &Purpose::Calls).await,
+                }
+            };
+            let stream = timeout(CONNECT_TIMEOUT, connecting).await??;
+
             // The kernel must not keep sending the calls of a closed connection, because their callers have given up.
             stream.get_ref().0.set_zero_linger()?;
             Ok(RpcConnection::start(stream, Flush::AtOnce))

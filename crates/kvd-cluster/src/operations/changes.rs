@@ -110,6 +110,9 @@ impl Cluster {
                      members"
                 )));
             }
+            if self.applier.members().peer(to).is_some_and(|peer| self.reachability.borrow().is_worse(&peer.address)) {
+                return Err(ClusterError::Members(format!("member {to} has broken links to other members")));
+            }
             self.transfer_to_any(&[to]).await
         })
     }

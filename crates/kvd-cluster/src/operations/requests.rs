@@ -143,6 +143,7 @@ impl Cluster {
                 Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Health => ResponseBody::Health(self.health()),
+            PeerRequest::Probe(view) => self.exchange_views(view),
             PeerRequest::Rejoin(id) => {
                 if id == self.id() {
                     self.log.set_halt(Halt::LostLog);

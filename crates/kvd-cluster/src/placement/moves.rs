@@ -52,14 +52,17 @@ pub fn own_step(is_wanted: bool, replica: Option<ReplicaStatus>) -> Option<OwnSt
     }
 }
 
+/// Returns whether a follower responds to the leader, has nearly all entries, and has no problem.
+pub(crate) fn keeps_up(member: &MemberInfo) -> bool {
+    member.last_contact.is_some_and(|elapsed| elapsed < SILENCE)
+        && member.behind.is_some_and(|behind| behind <= BEHIND_MAX)
+        && !member.has_problem
+}
+
 /// Returns the leader's next step, if any. `wanted` lists the addresses of the partition's nodes in the layout,
 /// preferred leader first. `is_ready` returns whether a node serves clients.
 pub fn leader_step(members: &[MemberInfo], wanted: &[&str], is_ready: impl Fn(&str) -> bool) -> Option<LeaderStep> {
-    let is_healthy = |member: &MemberInfo| {
-        let keeps_up = member.last_contact.is_some_and(|elapsed| elapsed < SILENCE)
-            && member.behind.is_some_and(|behind| behind <= BEHIND_MAX);
-        member.is_leader || keeps_up && !member.has_problem && is_ready(&member.address)
-    };
+    let is_healthy = |member: &MemberInfo| member.is_leader || keeps_up(member) && is_ready(&member.address);
 
     // If two members share an address, the node has lost the replica with the older ID.
     let newest_at =

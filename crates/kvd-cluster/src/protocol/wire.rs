@@ -59,6 +59,47 @@ pub(crate) enum PeerRequest {
     /// Notifies the member with this ID that its data directory is outdated and that it must rejoin under a new ID.
     #[n(11)]
     Rejoin(#[n(0)] u64),
+    /// Tests the link to the receiver, and requests its view in return. A member of 0.6 refuses it.
+    #[n(13)]
+    Probe(#[n(0)] View),
+}
+
+/// The state of one member's links. See `net::reachability`.
+#[derive(Clone, Encode, Decode)]
+pub(crate) struct View {
+    /// The member's peer address.
+    #[n(0)]
+    pub(crate) address: String,
+    /// The links by the peer address of the other member.
+    #[n(1)]
+    pub(crate) links: BTreeMap<String, Link>,
+}
+
+#[derive(Clone, Encode, Decode)]
+pub(crate) struct Link {
+    /// The state of the connections that the member opens.
+    #[n(0)]
+    pub(crate) outgoing: LinkState,
+    /// The state of the worse direction.
+    #[n(1)]
+    pub(crate) both_ways: LinkState,
+    /// Why the outgoing direction is broken, if it is.
+    #[n(2)]
+    pub(crate) cause: Option<String>,
+}
+
+/// How the probes of the last election timeout have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub(crate) enum LinkState {
+    /// All have failed.
+    #[n(0)]
+    Broken,
+    #[n(1)]
+    Doubtful,
+    /// All have succeeded.
+    #[n(2)]
+    Steady,
 }
 
 /// A member's own status, which it sends in response to a heartbeat and with an error.
@@ -320,6 +361,8 @@ pub(crate) enum ResponseBody {
     /// The health of the Raft group, or `None` if the responder is not the leader.
     #[n(13)]
     Health(#[n(0)] Option<Health>),
+    #[n(14)]
+    View(#[n(0)] View),
 }
 
 #[derive(Encode, Decode)]

@@ -128,7 +128,7 @@ pub(crate) fn follow(
                 () = sender.closed() => false,
                 () = contact.is_back.notified() => true,
                 // Check periodically whether the leader has gone silent.
-                () = next_tick(contact.election_timeout) => true,
+                () = next_tick(contact.election_timeout / 2) => true,
             };
             if !is_running {
                 sender.send_replace(Leader::Unknown);

@@ -210,7 +210,8 @@ impl Listener {
 async fn accept_tcp(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (socket, _) = listener.accept().await?;
     // Without TCP_NODELAY, responses to pipelined requests wait 40 ms for the client's delayed ACK.
-    socket.set_nodelay(true)?;
+    // macOS rejects the option if the connection has been reset, as the probes of other members are.
+    socket.set_nodelay(true).map_err(|error| io::Error::new(ErrorKind::ConnectionAborted, error))?;
     socket.into_std()
 }
 

@@ -6,9 +6,9 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use kvd_cluster::{Cluster, EntryKind, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe};
+use kvd_cluster::{Cluster, EntryKind, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe, Reachability};
 use kvd_config::Config;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::Backend;
@@ -24,6 +24,9 @@ const PERIOD: Duration = Duration::from_millis(500);
 
 /// How long an unlisted member must be unreachable before the leader removes it.
 const UNLISTED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause after a failed transfer to a better connected member, in election timeouts.
+const TRANSFER_RETRY_TIMEOUTS: u32 = 5;
 
 /// How long a node fails its readiness probe before it is removed.
 const WITHDRAWAL_DELAY: Duration = Duration::from_secs(10);
@@ -149,10 +152,36 @@ impl Backend {
         }
     }
 
-    /// Publishes this node's zone and client addresses. On the leader, also removes members that are neither listed nor
-    /// reachable, such as the old ID of a node that has returned at another address.
+    /// Runs this server's periodic tasks in a cluster.
     pub async fn maintain(&self, addresses: &ClientAddresses) -> Infallible {
         let Some(member) = &self.member else { pending().await };
+        tokio::join!(self.maintain_membership(member, addresses), self.keep_leaders_reachable(member)).0
+    }
+
+    /// Transfers each leadership of this server to a member that more members can reach, whenever there is one.
+    async fn keep_leaders_reachable(&self, member: &Member) -> Infallible {
+        let mut links = member.cluster().reachability();
+        while links.wait_for(Reachability::has_better_member).await.is_ok() {
+            let replicas = self.replicas();
+            let members = replicas.iter().map(|replica| &*replica.member).chain([member]);
+            let transfers = join_all(members.map(Member::transfer_to_better_connected)).await;
+
+            // A transfer holds back requests, so one that fails must not be repeated at once.
+            let election_timeout = member.cluster().election_timeout();
+            let mut pause = election_timeout / 8;
+            if let Some(error) = transfers.into_iter().find_map(Result::err) {
+                debug!("cannot transfer the leadership to a better connected member: {error}");
+                pause = TRANSFER_RETRY_TIMEOUTS * election_timeout;
+            }
+            drop(replicas);
+            sleep(pause).await;
+        }
+        pending().await
+    }
+
+    /// Publishes this node's zone and client addresses. On the leader, also removes members that are neither listed nor
+    /// reachable, such as the old ID of a node that has returned at another address.
+    async fn maintain_membership(&self, member: &Member, addresses: &ClientAddresses) -> Infallible {
         let cluster = member.cluster();
         let mut ticks = every(PERIOD);
         let mut absent_since = BTreeMap::new();

@@ -119,7 +119,7 @@ impl Node {
             is_serving: AtomicBool::new(false),
             links: member.links().clone(),
             runtime: member.runtime().clone(),
-            calls: RpcPool::new(member.links().clone()),
+            calls: RpcPool::new(member.links().clone(), member.cluster().reachability()),
             report: watch::Sender::default(),
             map: ArcSwap::default(),
             routes: watch::Sender::new(()),

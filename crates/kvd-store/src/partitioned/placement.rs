@@ -2,6 +2,7 @@
 //! node group, it also rebalances the layout and removes a leaving node once it has no replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Polls another node for reports and updates the map, until the task is aborted.
 async fn poll_reports(node: Arc<Node>, address: String) {
-    let calls = RpcPool::new(node.links.clone());
+    let calls = RpcPool::new(node.links.clone(), node.cluster.reachability());
     let mut ticks = interval(PAUSE);
     let mut seen = None;
     let mut until = Instant::now() + REPORT_TIMEOUT;
@@ -78,13 +79,18 @@ async fn poll_reports(node: Arc<Node>, address: String) {
     loop {
         ticks.tick().await;
         ticks.reset();
-        match timeout_at(until, next_report(&calls, &address, seen)).await {
-            Ok(Some(report)) => {
+        let polled = tokio::select! {
+            polled = timeout_at(until, next_report(&calls, &address, seen)) => polled.ok(),
+            // The calls in flight then end at once, and the next ones go through a third node.
+            () = becomes_cut_off(&node, &address) => None,
+        };
+        match polled {
+            Some(Some(report)) => {
                 seen = Some(report.version);
                 until = Instant::now() + REPORT_TIMEOUT;
                 node.record_report(&address, Some(report));
             }
-            Ok(None) if Instant::now() < until => seen = None,
+            Some(None) if Instant::now() < until => seen = None,
             _ => {
                 seen = None;
                 until = Instant::now() + REPORT_TIMEOUT;
@@ -92,6 +98,15 @@ async fn poll_reports(node: Arc<Node>, address: String) {
                 calls.forget(&address);
             }
         }
+    }
+}
+
+/// Waits until the direct connections to a running node stop working. Never returns if they have stopped already.
+async fn becomes_cut_off(node: &Node, address: &str) {
+    let mut links = node.cluster.reachability();
+    let was_cut_off = links.borrow().is_cut_off(address);
+    if was_cut_off || links.wait_for(|links| links.is_cut_off(address)).await.is_err() {
+        pending().await
     }
 }
 

@@ -113,6 +113,14 @@ impl Target<'_> {
         }
     }
 
+    /// Returns whether another running node reports that it leads this partition. The local replica may be cut off from it.
+    fn is_led_elsewhere(&self) -> bool {
+        let node = &self.store.node;
+        let map = node.map.load();
+        let leader = self.served.and_then(|served| map.leader(served.replica.number));
+        leader.is_some_and(|leader| leader != node.address && node.cluster.reachability().borrow().is_running(leader))
+    }
+
     /// Waits until an RPC may run on this member. If the member lacks the role that the RPC needs, the error has the leader's
     /// address, if that is known. This function is not generic, so that all types of RPC share one copy.
     async fn admit(&self, needs: RpcTarget, locks: &dyn Fn() -> LockSet) -> Result<Permit<'_>, Option<String>> {
@@ -125,7 +133,7 @@ impl Target<'_> {
 
         let (mut admission, mut latch) = (None, None);
         if needs != RpcTarget::Any {
-            if member.leader() == Leader::Unknown {
+            if member.leader() == Leader::Unknown && !self.is_led_elsewhere() {
                 let _ = timeout(ELECTION, member.remote_leader(false)).await;
             }
 
@@ -170,7 +178,7 @@ pub(crate) fn no_response(group: Group, failed: Failed) -> StoreError {
 
 impl Partitioned {
     pub fn new(worker: usize, node: &Arc<Node>, nodes: Replicated, auth: &Rc<AuthCache>) -> Partitioned {
-        let pool = Rc::new(RpcPool::new(node.links.clone()));
+        let pool = Rc::new(RpcPool::new(node.links.clone(), node.cluster.reachability()));
         let confirmations = Confirmations { batchers: Batchers::new(node, &pool), count: Cell::new(0) };
         Partitioned {
             node: Arc::clone(node),

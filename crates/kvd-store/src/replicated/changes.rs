@@ -16,7 +16,8 @@ pub(crate) async fn transfer_to(here: Option<&Member>, id: u64) -> Result<(), St
 
     here.hand_over(Some(id)).await.map_err(|_| {
         StoreError::MembersUnchanged(format!(
-            "cannot transfer leadership to member {id}: it is unreachable or too far behind"
+            "cannot transfer leadership to member {id}: it is too far behind, or not all members can reach it. Check the \
+             alarms in `kvcli status`"
         ))
     })?;
 

@@ -115,6 +115,15 @@ impl Member {
         stepped_down.map_err(|_| ClusterError::Members("this member is still the leader".to_owned()))
     }
 
+    /// Transfers the leadership if this member has it, and more members can reach another voter.
+    pub(crate) async fn transfer_to_better_connected(&self) -> Result<(), ClusterError> {
+        let Some(id) = self.cluster().better_connected_voter() else { return Ok(()) };
+        self.cluster().span().in_scope(|| {
+            info!("transferring the leadership to member {id}, because this member has more broken links");
+        });
+        self.hand_over(Some(id)).await
+    }
+
     async fn start_transfer(&self, to: Option<u64>) -> Result<(), ClusterError> {
         let cluster = Arc::clone(self.cluster());
         let starting = self.runtime().spawn(async move {

@@ -6,6 +6,7 @@ use kvd_cluster::{Client, Outgoing, Purpose, receive, send};
 use kvd_testkit::Nodes;
 use minicbor::Decoder;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
 
 use super::{connect_as_member, links_of};
 use crate::resp::deployments::{expect, open};
@@ -56,7 +57,7 @@ async fn a_rest_write_is_returned_but_reads_and_local_changes_are_served() {
 #[tokio::test]
 async fn a_write_to_a_partition_runs_only_after_its_sender_adopts_the_term() {
     let nodes = Nodes::start_with(2, 1, &[]);
-    let pool = RpcPool::new(links_of(&nodes));
+    let pool = RpcPool::new(links_of(&nodes), watch::Sender::default().subscribe());
     let connection = pool.connection(nodes.peer_address(0)).await.unwrap();
     // A batch with `SET k v`, whose key is in partition 0. See `golden.txt` in kvd-store.
     let batch = b"\x86\x82\x01\x80\x00\xf4\x00\xf5\x81\x83\x43SET\x41k\x41v";
