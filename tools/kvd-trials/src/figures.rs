@@ -162,7 +162,9 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
             }
             pass(Duration::from_secs(5).saturating_sub(start.elapsed()));
         };
-        let (mut response_times, ()) = load::during(|ended| load::answers(group.system, &others, ended), stop_leader);
+        let keys = ["answers".to_owned()];
+        let (answers, ()) = load::during(|ended| load::answers(group.system, &others, &keys, ended), stop_leader);
+        let mut response_times = answers.concat();
 
         // The outage is the longest gap between responses to any client.
         response_times.sort_unstable();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvd_client::{Client, blocking};
 
 use crate::clients::TIMEOUT;
-use crate::lab::Lab;
+use crate::lab::{Connections, Lab};
 use crate::load::Work;
 use crate::systems::{IS_STOPPED, Setup, System, path};
 use crate::time::until;
@@ -37,6 +37,28 @@ impl Group {
     /// Returns all members except the given ones.
     pub(crate) fn except(&self, excluded: &[usize]) -> Vec<usize> {
         (0..self.size()).filter(|at| !excluded.contains(at)).collect()
+    }
+
+    /// Cuts the links between a member and these others in both directions.
+    pub(crate) fn separate(&self, at: usize, others: &[usize]) {
+        for other in others {
+            self.lab.cut(at, *other, 100);
+            self.lab.cut(*other, at, 100);
+        }
+    }
+
+    /// Drops the other members' connections to a member's peer port.
+    pub(crate) fn block_incoming(&self, at: usize, connections: Connections) {
+        for other in self.except(&[at]) {
+            self.lab.block(other, at, self.system.peer_port(), connections);
+        }
+    }
+
+    /// Drops a member's connections to the peer ports of the others.
+    pub(crate) fn block_outgoing(&self, at: usize, connections: Connections) {
+        for other in self.except(&[at]) {
+            self.lab.block(at, other, self.system.peer_port(), connections);
+        }
     }
 
     /// Sends a signal to a member's process, if it is running.

@@ -51,6 +51,15 @@ impl Switch {
     }
 }
 
+/// The connections that a firewall drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Connections {
+    New,
+    /// Those that are open when the rule is added, as when a firewall has lost its state.
+    Existing,
+    All,
+}
+
 impl Lab {
     pub(crate) fn new(network: Network) -> Lab {
         // Create the slow bridge, whose traffic reaches the main bridge through wirefilter with a delay.
@@ -187,6 +196,23 @@ impl Lab {
         let from = self.machines[from].address();
         self.note(to, &format!("drops {lost_of_100}% of the packets from {from}"));
         self.machines[to].run(&format!("nft add rule inet faults in ip saddr {from} {chance}drop"));
+    }
+
+    /// Drops the packets of the connections from `from` to a port of `to`. Connections in the other direction still work.
+    pub(crate) fn block(&self, from: usize, to: usize, port: u16, connections: Connections) {
+        let from = self.machines[from].address();
+        self.note(to, &format!("drops {connections:?} connections from {from}"));
+
+        let rule = format!("nft add rule inet faults in ip saddr {from} tcp dport {port}");
+        self.machines[to].run(&match connections {
+            Connections::New => format!("{rule} tcp flags syn drop"),
+            Connections::Existing => format!(
+                "for source in $(ss -Htn state established sport = :{port} dst {from} | sed 's/.*://'); do
+                    {rule} tcp sport $source drop
+                done"
+            ),
+            Connections::All => format!("{rule} drop"),
+        });
     }
 
     /// Restores all network links between the machines, and removes any packet loss.

@@ -344,9 +344,9 @@ async fn wait_until_due(due: Instant) -> Instant {
     Instant::now()
 }
 
-/// Writes through each member with a short timeout, and returns the times of the successful responses relative to the
-/// start.
-pub(crate) fn answers(system: System, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
+/// Writes `keys` in turn through each member, and repeats a write that fails or exceeds a short timeout. Returns the times of each
+/// member's successful responses relative to the start.
+pub(crate) fn answers(system: System, members: &[Ipv4Addr], keys: &[String], ended: &AtomicBool) -> Vec<Vec<Duration>> {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let start = Instant::now();
     runtime.block_on(async {
@@ -359,7 +359,10 @@ pub(crate) fn answers(system: System, members: &[Ipv4Addr], ended: &AtomicBool) 
                         Some(connection) => connection,
                         None => LoadConnection::open(system, system.client_address(*member), Work::Write).await?,
                     };
-                    connection.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| connection)
+                    connection
+                        .work(Work::Write, &keys[response_times.len() % keys.len()..], "1")
+                        .await
+                        .map(|()| connection)
                 };
                 if let Ok(Ok(connection)) = tokio::time::timeout(Duration::from_millis(250), attempt).await {
                     response_times.push(start.elapsed());
@@ -369,6 +372,6 @@ pub(crate) fn answers(system: System, members: &[Ipv4Addr], ended: &AtomicBool) 
             }
             response_times
         });
-        futures_util::future::join_all(tasks).await.concat()
+        futures_util::future::join_all(tasks).await
     })
 }

@@ -1,6 +1,6 @@
 //! `kvd-trials` runs clusters on simulated machines, each with its own network, processes and files. `faults` injects faults
-//! under load and checks the results, `figures` compares a cluster with etcd, `pools` measures the cost of connections to
-//! followers, `round-trips` measures latency between distant members, `cpu` measures the cost of replication, `partitions`
+//! under load and checks the results, `figures` and `outages` compare a cluster with etcd, `pools` measures the cost of
+//! connections to followers, `round-trips` measures latency between distant members, `cpu` measures the cost of replication, `partitions`
 //! measures how a partitioned store scales, and `upgrade` performs a rolling upgrade under load.
 //!
 //! | module | responsibility |
@@ -17,7 +17,7 @@
 //! | `settle` | waiting for full redundancy, and testing it |
 //! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
 //! | `rounds` | the benchmarks' alternating rounds, medians and ratios |
-//! | `figures`, `pools`, `round_trips`, `cpu`, `scaling` | the benchmarks |
+//! | `figures`, `outages`, `pools`, `round_trips`, `cpu`, `scaling` | the benchmarks |
 //! | `results` | the files of the benchmarks' raw data |
 //! | `summary` | the file that records all runs |
 
@@ -32,6 +32,7 @@ mod links;
 mod load;
 mod logs;
 mod nodes;
+mod outages;
 mod overlap;
 mod pools;
 mod preload;
@@ -70,6 +71,8 @@ enum Command {
     Faults(trial::Options),
     /// Benchmark a cluster against etcd
     Figures(figures::Options),
+    /// Measure the time without writes during network faults, compared with etcd
+    Outages(outages::Options),
     /// Measure the CPU time of connections to followers
     Pools(pools::Options),
     /// Measure the latency of operations in round trips between distant members
@@ -117,6 +120,7 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         Command::Faults(options) => trial::run(network, &options),
         Command::Figures(options) => figures::run(network, &options),
+        Command::Outages(options) => outages::run(network, &options),
         Command::Pools(options) => pools::run(network, &options),
         Command::RoundTrips(options) => round_trips::run(network, &options),
         Command::Cpu(options) => cpu::run(&options),

@@ -253,8 +253,7 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
     // for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms <= NEAR_RTT_MS && options.store_mb < LARGE_STORE_MB;
     // While a partition is slow or unreachable, such requests would also keep the other partitions locked.
-    // If the link between two leaders is cut, one cannot release the locks of the other until the link is repaired.
-    let holds_all = is_quick && !matches!(fault, Fault::NoQuorum | Fault::SlowFollower | Fault::Bridge);
+    let holds_all = is_quick && !matches!(fault, Fault::NoQuorum | Fault::SlowFollower);
     let context = Arc::new(context);
 
     let (outcome, checked) = during(group, &context, holds_all, || {

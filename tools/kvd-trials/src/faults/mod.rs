@@ -5,6 +5,7 @@ mod disk;
 mod majority;
 mod membership;
 mod network;
+mod partial;
 mod process;
 
 use std::time::Duration;
@@ -16,7 +17,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::clients::RoundContext;
 use crate::group::Group;
-use crate::lab::Switch;
+use crate::lab::{Connections, Switch};
 use crate::systems::System;
 use crate::time::pass;
 
@@ -43,6 +44,11 @@ pub(crate) enum Fault {
     CutOffLeader,
     CutOneWay,
     Bridge,
+    BlockIncoming,
+    BlockIncomingNew,
+    BlockIncomingExisting,
+    BlockOutgoing,
+    BlockOutgoingNew,
     LeaderInMinority,
     Loss,
     SlowLink,
@@ -154,6 +160,11 @@ impl Injection<'_> {
             Fault::CutOffLeader => self.on_leader()?.cut_off_leader(),
             Fault::CutOneWay => self.cut_one_way(),
             Fault::Bridge => self.on_leader()?.cut_one_link(),
+            Fault::BlockIncoming => self.on_leader()?.block_incoming(Connections::All),
+            Fault::BlockIncomingNew => self.on_leader()?.block_incoming(Connections::New),
+            Fault::BlockIncomingExisting => self.on_leader()?.block_incoming(Connections::Existing),
+            Fault::BlockOutgoing => self.block_outgoing(Connections::All),
+            Fault::BlockOutgoingNew => self.on_leader()?.block_outgoing(Connections::New),
             Fault::LeaderInMinority => self.on_leader()?.leave_leader_in_minority(),
             Fault::Loss => self.lose_packets(),
             Fault::SlowLink => self.briefly(|at, is_on| group.lab.set_slow(at, is_on)),

@@ -10,10 +10,7 @@ use crate::systems::System;
 impl Injection<'_> {
     /// Cuts the links between the target and these members in both directions.
     fn separate(&self, members: &[usize]) {
-        for other in members {
-            self.group.lab.cut(self.target, *other, 100);
-            self.group.lab.cut(*other, self.target, 100);
-        }
+        self.group.separate(self.target, members);
     }
 
     fn heal_later(&mut self) -> Result<(), String> {
@@ -39,19 +36,12 @@ impl Injection<'_> {
             let (from, to) = if is_outward { (self.target, other) } else { (other, self.target) };
             self.group.lab.cut(from, to, 100);
         }
-        self.heal_later()
-    }
 
-    /// Cuts the link between the leader and one member. Both still reach all other members.
-    pub(super) fn cut_one_link(&mut self) -> Result<(), String> {
-        let other = self.any_other();
-        self.separate(&[other]);
-        self.wait(2_000, 4_000);
         if self.group.system == System::Kvd {
-            self.group.expect_writes(&self.group.except(&[]))?;
+            self.expect_serving(&self.others())?;
+            self.expect_unready()?;
         }
-        self.group.lab.heal();
-        Ok(())
+        self.heal_later()
     }
 
     /// Leaves the leader of a five-member cluster without a quorum, by killing one follower and disconnecting two
@@ -89,10 +79,7 @@ impl Injection<'_> {
         lab.switch(slow, Switch::SlowSync, true);
         self.wait(1_500, 2_500);
 
-        for &fast in &followers[..separated] {
-            lab.cut(leader, fast, 100);
-            lab.cut(fast, leader, 100);
-        }
+        self.group.separate(leader, &followers[..separated]);
         self.wait(1_000, 2_000);
         let written = self.group.expect_writes(&self.group.except(&[]));
 
