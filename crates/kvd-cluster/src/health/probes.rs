@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, MemberInfo};
 use crate::health::problem;
 use crate::net::peers::{Kind, Peers};
 use crate::net::reachability::{Reachability, TICKS};
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Returns the voter that should take over this member's leadership, because more members can reach it in both directions.
-    pub fn better_connected_voter(&self) -> Option<u64> {
+    pub fn better_connected_voter(&self) -> Option<MemberInfo> {
         if !self.is_leader() {
             return None;
         }
@@ -123,7 +123,7 @@ impl Cluster {
             let reached = voters.iter().filter(|voter| view.reaches(&voter.address));
             let reached: BTreeSet<u64> = reached.map(|voter| voter.id).collect();
             let voter = voters.iter().rfind(|voter| voter.address == view.address)?;
-            (keeps_up(voter) && members.is_quorum(&reached)).then_some(voter.id)
+            (keeps_up(voter) && members.is_quorum(&reached)).then(|| voter.clone())
         };
         self.reachability.borrow().better_members().into_iter().find_map(candidate)
     }

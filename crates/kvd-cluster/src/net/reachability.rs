@@ -14,8 +14,8 @@ use crate::protocol::wire::{Link, LinkState, View};
 /// The number of ticks in an election timeout.
 pub(crate) const TICKS: u32 = 4;
 
-/// A view is discarded after this many ticks without a newer one.
-const VIEW_TICKS_MAX: u8 = 3;
+/// A member's view is discarded when the member has not been heard for this many ticks, which is before its links break.
+const SILENT_TICKS: u32 = 3;
 
 /// The ticks in which something has succeeded. The lowest bit is the current tick.
 #[derive(Clone, Copy)]
@@ -49,8 +49,9 @@ struct Neighbour {
     open_error: Option<String>,
     /// Whether the existing connections have been replaced since they fell silent.
     has_reconnected: bool,
-    /// Its latest view, and the age of that view in ticks.
-    view: Option<(View, u8)>,
+    /// Set once it has been heard steadily, and until it falls silent.
+    is_running: bool,
+    view: Option<View>,
 }
 
 impl Neighbour {
@@ -61,6 +62,7 @@ impl Neighbour {
             heard: Successes(0),
             open_error: None,
             has_reconnected: false,
+            is_running: false,
             view: None,
         }
     }
@@ -69,7 +71,12 @@ impl Neighbour {
         for successes in [&mut self.opened, &mut self.answered, &mut self.heard] {
             successes.0 <<= 1;
         }
-        self.view = self.view.take().map(|(view, age)| (view, age + 1)).filter(|(_, age)| *age <= VIEW_TICKS_MAX);
+
+        self.is_running |= self.heard.state() == LinkState::Steady;
+        if self.heard.0.trailing_zeros() >= SILENT_TICKS {
+            self.is_running = false;
+            self.view = None;
+        }
     }
 
     fn outgoing(&self) -> LinkState {
@@ -77,7 +84,7 @@ impl Neighbour {
     }
 
     fn view(&self) -> Option<&View> {
-        self.view.as_ref().map(|(view, _)| view)
+        self.view.as_ref()
     }
 
     fn link(&self, own_address: &str) -> Link {
@@ -89,7 +96,7 @@ impl Neighbour {
             Some(error) if self.opened.state() == LinkState::Broken => format!("new connections fail: {error}"),
             _ => "requests get no response".to_owned(),
         });
-        Link { outgoing, both_ways: outgoing.min(incoming), cause }
+        Link { outgoing, both_ways: outgoing.min(incoming), cause, is_running: self.is_running }
     }
 }
 
@@ -162,7 +169,7 @@ impl Reachability {
     pub(crate) fn note_view(&mut self, view: View) {
         if let Some(neighbour) = self.neighbours.get_mut(&view.address) {
             neighbour.heard.note();
-            neighbour.view = Some((view, 0));
+            neighbour.view = Some(view);
         }
     }
 
@@ -178,17 +185,17 @@ impl Reachability {
         self.neighbours.get(address)?.view()
     }
 
-    /// Returns whether a member is known to have run for the last election timeout, whether or not this member reaches it.
+    /// Returns whether a member is running, according to this member or to one that it hears.
     pub fn is_running(&self, address: &str) -> bool {
-        let is_heard = self.neighbours.get(address).is_some_and(|other| other.heard.state() == LinkState::Steady);
-        let mut views = self.neighbours.values().filter_map(Neighbour::view);
-        address == self.address || is_heard || views.any(|view| view.address != address && view.reaches(address))
+        let is_heard = self.neighbours.get(address).is_some_and(|other| other.is_running);
+        let views = self.neighbours.values().filter_map(Neighbour::view);
+        let mut reported = views.filter_map(|view| view.links.get(address));
+        address == self.address || is_heard || reported.any(|link| link.is_running)
     }
 
-    /// Returns whether a member is running, but the existing direct connections to it carry nothing.
-    pub fn is_cut_off(&self, address: &str) -> bool {
-        let is_silent = self.neighbours.get(address).is_some_and(|other| other.answered.state() == LinkState::Broken);
-        is_silent && self.is_running(address)
+    /// Returns whether the existing direct connections to a member carry nothing.
+    pub fn is_silent(&self, address: &str) -> bool {
+        self.neighbours.get(address).is_some_and(|other| other.answered.state() == LinkState::Broken)
     }
 
     /// Returns the member through which to connect to `address`, if the direct link is broken and there is one.

@@ -86,6 +86,9 @@ pub(crate) struct Link {
     /// Why the outgoing direction is broken, if it is.
     #[n(2)]
     pub(crate) cause: Option<String>,
+    /// Whether the other member's probes or responses keep arriving.
+    #[n(3)]
+    pub(crate) is_running: bool,
 }
 
 /// How the probes of the last election timeout have ended.

@@ -104,8 +104,8 @@ async fn poll_reports(node: Arc<Node>, address: String) {
 /// Waits until the direct connections to a running node stop working. Never returns if they have stopped already.
 async fn becomes_cut_off(node: &Node, address: &str) {
     let mut links = node.cluster.reachability();
-    let was_cut_off = links.borrow().is_cut_off(address);
-    if was_cut_off || links.wait_for(|links| links.is_cut_off(address)).await.is_err() {
+    let was_silent = links.borrow().is_silent(address);
+    if was_silent || links.wait_for(|links| links.is_silent(address) && links.is_running(address)).await.is_err() {
         pending().await
     }
 }

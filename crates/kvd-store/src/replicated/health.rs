@@ -94,7 +94,11 @@ pub(crate) fn combine_health(groups: Vec<GroupHealth>) -> HealthAnswer {
     let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
     let tolerated_failures = groups.iter().map(|group| group.tolerated_failures).min().unwrap_or(0);
     let refusals = groups.iter().flat_map(|group| group.refusals.clone()).collect();
-    let alarms = groups.into_iter().flat_map(|group| group.alarms).collect();
+    let alarms: Vec<_> = groups.into_iter().flat_map(|group| group.alarms).collect();
+
+    // The ends of a broken link depend on a third member, so a quorum that lacks it may not work.
+    let has_broken_link = alarms.iter().any(|alarm| alarm.code == "cannot-connect");
+    let tolerated_failures = tolerated_failures.saturating_sub(has_broken_link.into());
 
     let mut health = HealthAnswer::new(copies, tolerated_failures, alarms);
     health.writes_refused = refusals;
@@ -131,6 +135,15 @@ mod tests {
             let health = combine_health(groups);
             assert_eq!((health.healthy, health.copies, health.tolerated_failures), expected);
         }
+    }
+
+    #[test]
+    fn a_broken_link_counts_as_a_failure() {
+        let mut group = group(3, 3);
+        group.alarms.push(HealthAlarm::new("cannot-connect", "Check the firewalls."));
+
+        let health = combine_health(vec![group]);
+        assert_eq!((health.healthy, health.copies, health.tolerated_failures), (false, 3, 0));
     }
 
     #[test]

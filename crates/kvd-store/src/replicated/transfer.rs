@@ -117,11 +117,11 @@ impl Member {
 
     /// Transfers the leadership if this member has it, and more members can reach another voter.
     pub(crate) async fn transfer_to_better_connected(&self) -> Result<(), ClusterError> {
-        let Some(id) = self.cluster().better_connected_voter() else { return Ok(()) };
+        let Some(next) = self.cluster().better_connected_voter() else { return Ok(()) };
         self.cluster().span().in_scope(|| {
-            info!("transferring the leadership to member {id}, because this member has more broken links");
+            info!("transferring the leadership to {}, because this member has more broken links", next.address);
         });
-        self.hand_over(Some(id)).await
+        self.hand_over(Some(next.id)).await
     }
 
     async fn start_transfer(&self, to: Option<u64>) -> Result<(), ClusterError> {

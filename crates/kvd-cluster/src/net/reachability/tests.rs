@@ -184,7 +184,8 @@ fn is_disturbed_by_an_outage(rule: Rule, seed: u64) -> bool {
 
     world.broken = world.others(follower).flat_map(|other| [(follower, other), (other, follower)]).collect();
     world.stopped = random.random_bool(0.7).then_some(follower);
-    run(&mut world, random.random_range(1..3 * TICKS));
+    let outage_ticks = random.random_range(1..3 * TICKS);
+    run(&mut world, outage_ticks);
 
     let has_restarted = world.stopped.take().is_some() && random.random();
     if has_restarted {
@@ -197,7 +198,8 @@ fn is_disturbed_by_an_outage(rule: Rule, seed: u64) -> bool {
     world.broken.clear();
     run(&mut world, SETTLED_TICKS);
 
-    has_alarm || world.leaders != [0]
+    // After a very short outage, a late link is broken although its member has never fallen silent. That alarm is true.
+    (has_alarm && outage_ticks >= SILENT_TICKS) || world.leaders != [0]
 }
 
 #[test]

@@ -65,6 +65,17 @@ fn requests_of_level_4_keep_their_bytes() {
 }
 
 #[test]
+fn probes_and_relays_keep_their_bytes() {
+    let cause = Some("x".to_owned());
+    let link = Link { outgoing: LinkState::Steady, both_ways: LinkState::Broken, cause, is_running: true };
+    let view = View { address: "a".to_owned(), links: [("b".to_owned(), link)].into() };
+
+    check([(PeerRequest::Probe(view.clone()), "820d 81 82 6161 a1 6162 84 02 00 6178 f5")]);
+    check([(ResponseBody::View(view), "820e 81 82 6161 a1 6162 84 02 00 6178 f5")]);
+    check([(Purpose::Relay("a".to_owned()), "8207 81 6161")]);
+}
+
+#[test]
 fn large_values_are_sent_without_a_copy() {
     let value = bytes::Bytes::from(vec![7; 1 << 20]);
     let entry = || {
