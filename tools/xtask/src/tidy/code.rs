@@ -93,6 +93,9 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-server/src/net/listener.rs", "backs off when file descriptors run out"),
     ("crates/kvd-server/src/net/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),
     ("crates/kvd-server/src/worker.rs", "times out in-flight requests at shutdown"),
+    ("crates/kvd-server/src/peer.rs", "times out the idle connections of other members at shutdown"),
+    ("crates/kvd-store/src/replicated/leader_pool.rs", "times out idle connections"),
+    ("crates/kvd-store/src/backend/nodes.rs", "paces the transfers away from a poorly connected node"),
 ];
 
 pub(super) fn lexes(tree: &Tree) -> Vec<Violation> {
