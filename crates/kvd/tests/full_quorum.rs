@@ -143,6 +143,27 @@ fn check_shared_disk(partitions: Option<u16>, cause: Cause, value_bytes: usize) 
 }
 
 #[test]
+fn one_full_follower_stops_no_write_even_if_many_large_ones_are_in_flight() {
+    let mut nodes = start(None);
+    let Some(mount) = move_to_mount(&mut nodes[2], 130) else { return };
+    wait_until_settled(&nodes, None);
+    fill(&mount);
+
+    let value = "x".repeat(LARGE_BYTES);
+    std::thread::scope(|scope| {
+        for writer in 0..6 {
+            let mut client = RespConnection::open(nodes[0].resp_address());
+            let value = &value;
+            scope.spawn(move || {
+                for _ in 0..4 {
+                    assert_eq!(client.command(&["SET", &format!("key{writer}"), value]).to_string(), "OK");
+                }
+            });
+        }
+    });
+}
+
+#[test]
 fn small_writes_are_refused_when_another_file_fills_the_followers() {
     check_full_followers(None, Cause::OtherFile, SMALL_BYTES);
 }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
@@ -164,6 +164,8 @@ pub struct Links {
     acceptor: TlsAcceptor,
     /// Limits concurrent handshakes per peer address.
     handshakes: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
+    /// The addresses whose latest handshakes have not succeeded, each with the time from which that counts as a failure.
+    unfinished: Arc<Mutex<HashMap<String, Instant>>>,
     /// When a wrong secret was last logged, by direction.
     warned: Arc<Mutex<HashMap<&'static str, Instant>>>,
 }
@@ -207,6 +209,7 @@ impl Links {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
             handshakes: Arc::default(),
+            unfinished: Arc::default(),
             warned: Arc::default(),
         })
     }
@@ -240,8 +243,26 @@ impl Links {
                 timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
             socket.set_nodelay(true)?;
             SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
-            timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
+
+            // The caller may give up a handshake that hangs.
+            self.unfinished().entry(address.to_owned()).or_insert_with(|| Instant::now() + CONNECT_TIMEOUT);
+            let greeted = timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await;
+            if let Ok(Ok(_)) = greeted {
+                self.unfinished().remove(address);
+            } else {
+                self.unfinished().insert(address.to_owned(), Instant::now());
+            }
+            greeted.map_err(|_| ErrorKind::TimedOut)?
         })
+    }
+
+    fn unfinished(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a handshake with the member at `address` has failed or hung, and none has succeeded since.
+    pub(crate) fn has_failing_handshakes(&self, address: &str) -> bool {
+        self.unfinished().get(address).is_some_and(|since| *since <= Instant::now())
     }
 
     /// Opens a connection for a pool. It is closed within seconds if the remote host becomes unreachable.

@@ -110,11 +110,16 @@ impl Transport for PeerPool {
         self.handles.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer.address);
     }
 
-    /// Only the TCP handshake is tested. The kernel completes it, so a busy member does not look unreachable.
+    /// Usually only the TCP handshake is tested. The kernel completes it, so a busy member does not look unreachable.
     fn try_connect(&self, peer: &Peer, within: Duration) -> BoxFuture<'static, io::Result<()>> {
         let resolved = Arc::clone(&self.resolved);
         let address = peer.address.clone();
+        let failing = self.links.has_failing_handshakes(&address).then(|| (self.links.clone(), self.purpose.clone()));
         let connecting = async move {
+            if let Some((links, purpose)) = failing {
+                return links.connect(&address, &purpose).await.map(drop);
+            }
+
             let known = resolved.lock().unwrap_or_else(PoisonError::into_inner).remove(&address);
             let socket = match known {
                 Some(known) => TcpStream::connect(known).await?,

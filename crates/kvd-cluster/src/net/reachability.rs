@@ -114,9 +114,11 @@ impl View {
         self.links.values().filter(|link| link.both_ways == LinkState::Broken).count()
     }
 
-    /// Returns the number of links that are at least in `state` in both directions, except for the link to `except`.
-    fn count(&self, state: LinkState, except: &str) -> usize {
-        self.links.iter().filter(|(address, link)| *address != except && link.both_ways >= state).count()
+    /// Returns the number of links that are at least in `state` in both directions, among those to the members that `other` links
+    /// to as well. Members learn of a change of the membership at different times.
+    fn count(&self, state: LinkState, other: &View) -> usize {
+        let shared = self.links.iter().filter(|(address, _)| other.links.contains_key(*address));
+        shared.filter(|(_, link)| link.both_ways >= state).count()
     }
 }
 
@@ -223,9 +225,7 @@ impl Reachability {
     /// Returns the views of the members that have working links to more members than this one, the best first.
     pub(crate) fn better_members(&self) -> Vec<&View> {
         let own = self.view();
-        let is_better = |other: &&View| {
-            other.count(LinkState::Steady, &own.address) > own.count(LinkState::Doubtful, &other.address)
-        };
+        let is_better = |other: &&View| other.count(LinkState::Steady, &own) > own.count(LinkState::Doubtful, other);
 
         let mut better: Vec<&View> = self.neighbours.values().filter_map(Neighbour::view).filter(is_better).collect();
         better.sort_by_key(|other| other.broken_count());

@@ -95,16 +95,21 @@ impl QuorumSpace {
         let term = self.log.term();
         let space = self.peers.followers.with(id, |follower| follower.space);
         let credit = self.credit_for(space);
+        let applied = self.applier.upgrade().map_or(u64::MAX, |applier| applier.last_applied().index);
+        let is_current = space.is_some_and(|space| space.last >= applied);
+
         self.peers.followers.with(id, |follower| {
             // The response to a heartbeat can arrive after the response to a later append.
             if space.is_none_or(|space| !follower.has_acknowledged(term, space.last + 1)) {
-                follower.credit = credit.map(|credit| (Instant::now(), credit));
+                // Large entries in flight can leave the cache. The previous credit then still holds, because its limits are absolute.
+                let previous = follower.credit.filter(|_| is_current).map(|(_, credit)| credit);
+                follower.credit = credit.or(previous).map(|credit| (Instant::now(), credit));
             }
         });
         self.update();
     }
 
-    /// Returns `None` for a follower that is too far behind to count.
+    /// Returns `None` if the entries that the follower lacks are not all cached.
     fn credit_for(&self, space: Option<LogSpace>) -> Option<Credit> {
         let Some(LogSpace { last, free_bytes, headroom_bytes, is_full, is_stuck }) = space else {
             return Some(Credit { write_limit: u64::MAX, delete_limit: u64::MAX, ..Credit::default() });

@@ -134,7 +134,8 @@ impl Injection<'_> {
         })
     }
 
-    /// Waits until an alarm names the broken link and the target leads nothing, and checks that no leadership returns to it.
+    /// Waits until an alarm names the broken link and the target leads nothing, and checks that no leadership returns to it
+    /// and that the other members stay ready.
     fn expect_avoided(&self) -> Result<(), String> {
         let group = self.group;
         let name = group.name(self.target);
@@ -152,6 +153,9 @@ impl Injection<'_> {
         let start = Instant::now();
         while start.elapsed() < OBSERVATION {
             self.expect_no_leadership(observer).map_err(|why| format!("{why} again"))?;
+            for at in self.others() {
+                group.client(at).ping().map_err(|error| format!("{} is no longer ready: {error}", group.name(at)))?;
+            }
             pass(Duration::from_millis(100));
         }
         Ok(())

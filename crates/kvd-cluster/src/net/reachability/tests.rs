@@ -208,6 +208,21 @@ fn a_member_that_stops_or_returns_moves_no_leadership_and_raises_no_alarm() {
 }
 
 #[test]
+fn the_removal_of_a_running_member_moves_no_leadership() {
+    for seed in 0..100 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let size = random.random_range(3..=5);
+        let mut world = World::settled(size, Rule::Shipped, &mut random);
+
+        // Each member drops the removed one at its own next tick.
+        world.members.pop();
+        world.order.retain(|member| *member != size - 1);
+        world.run(SETTLED_TICKS);
+        assert_eq!(world.leaders, [0], "seed {seed}");
+    }
+}
+
+#[test]
 fn the_model_detects_a_leader_that_compares_only_the_broken_links() {
     assert!((0..1_000).any(|seed| is_disturbed_by_an_outage(Rule::FewerBroken, seed)));
 }
