@@ -93,6 +93,8 @@ pub struct Cluster {
 pub(crate) struct Tasks {
     pub(crate) proposer: JoinHandle<()>,
     pub(crate) supervisor: JoinHandle<()>,
+    /// Renews the read lease.
+    pub(crate) renewer: JoinHandle<()>,
     pub(crate) is_replaced: watch::Receiver<bool>,
 }
 
@@ -288,8 +290,9 @@ impl Cluster {
 
     /// Shuts the member down gracefully and closes the store.
     pub async fn shutdown(&self) {
-        let Some(Tasks { proposer, supervisor, is_replaced }) = self.tasks().take() else { return };
+        let Some(Tasks { proposer, supervisor, renewer, is_replaced }) = self.tasks().take() else { return };
         supervisor.abort();
+        renewer.abort();
 
         self.log.stop_waiting_for_space();
         self.engine.close();

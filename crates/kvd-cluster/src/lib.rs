@@ -22,9 +22,10 @@
 //! | `membership/` | Forming a cluster, and adding and removing members |
 //! | `offline/` | Bootstrapping, checking, salvaging and rewinding a data directory |
 //! | `cluster` | [`Cluster`], the state of a running member |
-//! | `reads/` | Linearizable reads |
+//! | `reads/` | Linearizable reads, and the messages of read leases |
 //! | `net/` | Connections and requests between members |
 //! | `raft/` | Proposing and applying entries, and the leadership |
+//! | `leases/` | The state and the rules of read leases |
 //! | `log/` | The Raft log and the hard state |
 //! | `clock/` | The cluster's time, by which keys expire |
 //! | `error` | [`ClusterError`] |
@@ -36,6 +37,7 @@ mod cluster;
 mod error;
 mod health;
 mod host;
+mod leases;
 mod log;
 mod membership;
 mod net;
@@ -52,6 +54,7 @@ pub use cluster::{Cluster, MemberInfo};
 pub use error::ClusterError;
 pub use health::refusals::store_refusals;
 pub use host::Host;
+pub use leases::LeasePause;
 pub use membership::formation::{FormationStep, NodeState, Obstacle, Probe, Survey};
 pub use membership::joining::join;
 pub use membership::node_requests::{NodeRequest, NodeResponse};
@@ -82,6 +85,7 @@ pub use raft::applier::OnEntries;
 pub use raft::config::Settings;
 pub use raft::leader::Leader;
 pub use reads::Reads;
+pub use reads::lease::{Lease, lease_reads};
 pub use runtime::rounds::{Finished, Rounds};
 pub use runtime::throttle::Throttle;
 pub use runtime::ticks::next_tick;

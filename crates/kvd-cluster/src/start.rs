@@ -104,10 +104,13 @@ impl Cluster {
             quorum_space: Arc::clone(&quorum_space),
             runtime: tokio::runtime::Handle::current(),
         }));
+        applier.leases.promises.restart(log.last().unwrap_or(purged).term);
 
         let (replaced, is_replaced) = watch::channel(false);
         let newest = LatestSnapshot::new(log.clone());
-        let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
+        let followers = Arc::clone(&peers.followers);
+        let machine =
+            Machine { applier: Arc::clone(&applier), log: log.clone(), followers, is_replaced: replaced, newest };
         let config = Arc::new(raft_config(settings, hosted.is_some()).validate().map_err(io::Error::other)?);
         let campaigns_from = Instant::now() + settings.lease();
         let load = hosted.as_ref().map(|hosted| Arc::clone(&hosted.load));
@@ -131,12 +134,11 @@ impl Cluster {
             applier: Arc::clone(&applier),
             log: log.clone(),
             raft: raft.clone(),
-            heartbeats: Arc::clone(&heartbeats),
             peers: peers.clone(),
             timeout: election_timeout,
-            lease: settings.lease(),
         });
         let reads = Reads::start(&read_context, 0);
+        let renewer = tokio::spawn(reads::lease::renew(Arc::clone(&read_context), is_replica));
 
         let leader_contact = Arc::new(LeaderContact::new(election_timeout));
         let (leader, roles) = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&leader_contact));
@@ -187,7 +189,7 @@ impl Cluster {
         }
         let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
         let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
-        *cluster.tasks() = Some(Tasks { proposer, supervisor, is_replaced });
+        *cluster.tasks() = Some(Tasks { proposer, supervisor, renewer, is_replaced });
         Ok(cluster)
     }
 }

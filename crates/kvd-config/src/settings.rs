@@ -453,7 +453,7 @@ pub enum ReadsDefault {
     /// Reads see every acknowledged write.
     #[default]
     Linearizable,
-    /// Reads rely on the leader's lease, so they are linearizable only if clock drift is bounded.
+    /// Any member reads its own data under a lease, which is linearizable only while the clocks run.
     Lease,
     /// Reads use the receiving member's local data, which may be stale.
     Local,

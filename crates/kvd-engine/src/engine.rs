@@ -83,6 +83,18 @@ impl Engine {
         is_accepted
     }
 
+    /// Returns whether a key that readers see, or one of its fields, expires by the time `until`. This is not counted as a read.
+    pub fn expires_by(&self, worker: &mut Worker, database: Database, key: &[u8], until: Now) -> bool {
+        let store = self.store(worker);
+        let guard = worker.reader.pin();
+        let now = store.sequencer.clocks.readers();
+        let index = store.index_of(database);
+        let Some(Found(version)) = read::find(store, index, index.hash(key), now, &guard) else { return false };
+
+        let mut expiries = version.record.expiry().into_iter().chain(version.record.first_field_expiry());
+        expiries.any(|expiry| until.is_past(expiry))
+    }
+
     /// Estimates from 0 to 15 how often a key was used recently. Returns `None` unless the memory policy evicts keys.
     pub fn frequency(&self, key: &Key<'_>) -> Option<u8> {
         let store = self.parts();

@@ -64,6 +64,24 @@ pub enum Fault {
     UncommittedKept,
     /// Reads are served without confirming leadership with a quorum.
     ReadUnconfirmed,
+    /// A read lease lasts from the arrival of its grant, instead of from its request.
+    LeaseCountsFromArrival,
+    /// The grant of a read lease names the leader's visible entry, instead of its last one.
+    GrantNamesVisibleIndex,
+    /// The leader applies an entry without waiting for the holders of read leases.
+    HoldersIgnored,
+    /// A read lease covers the keys of entries that its holder has acknowledged but not applied.
+    MarksIgnored,
+    /// A read lease covers the keys that may have expired on the leader.
+    TimeLimitIgnored,
+    /// A follower acknowledges the entries of a later term while its promise runs.
+    FollowerIgnoresPromise,
+    /// A new leader applies its entries while its promise, and so the lease that it had as a follower, runs.
+    NewLeaderIgnoresPromise,
+    /// A member that restarts is not bound by its earlier promise.
+    RestartForgetsPromise,
+    /// A promise for a later term replaces a running one.
+    PromiseReplaced,
     /// A batch starts after the applied revision, although earlier batches are in flight.
     BatchAfterApplied,
     /// The entries of a split batch get the reader time, which can be older than the time of an earlier batch.

@@ -36,8 +36,20 @@ pub struct Timings {
     pub raft_commits: Option<Buckets>,
     /// `None` on a standalone server.
     pub overlapping_batches: Option<u64>,
+    /// `None` on a standalone server.
+    pub leases: Option<LeaseMetrics>,
     /// `None` on an in-memory server.
     pub snapshots: Option<Buckets>,
+}
+
+/// A member's use of read leases.
+pub struct LeaseMetrics {
+    /// The `lease` reads that a lease has covered.
+    pub covered_reads: u64,
+    /// The `lease` reads that have needed another member.
+    pub other_reads: u64,
+    /// For each other member, how long writes have waited for it because it held a lease.
+    pub waits: Vec<(u64, std::time::Duration)>,
 }
 
 /// The requests for one Redis command or REST route.
@@ -241,7 +253,8 @@ impl Text {
     }
 
     fn timings(&mut self, timings: &Timings) {
-        let Timings { operations, errors, closings, fsyncs, raft_commits, overlapping_batches, snapshots } = timings;
+        let Timings { operations, errors, closings, fsyncs, raft_commits, overlapping_batches, leases, snapshots } =
+            timings;
         let labels = |timing: &OperationTimings| [("protocol", timing.protocol), ("operation", timing.operation)];
         if !operations.is_empty() {
             self.family("kvd_requests_total", COUNTER, "Requests by Redis command or REST operation.");
@@ -274,6 +287,10 @@ impl Text {
             self.sample(name, &[], count);
         }
 
+        if let Some(leases) = leases {
+            self.leases(leases);
+        }
+
         for (name, help, buckets) in [
             ("kvd_fsync_duration_seconds", "Time to fsync the journal.", fsyncs),
             ("kvd_raft_commit_duration_seconds", "Time for the leader to commit a batch on a quorum.", raft_commits),
@@ -282,6 +299,21 @@ impl Text {
             let Some(buckets) = buckets else { continue };
             self.family(name, HISTOGRAM, help);
             self.buckets(name, &[], STORAGE_BOUND_MIN_US, buckets);
+        }
+    }
+
+    fn leases(&mut self, leases: &LeaseMetrics) {
+        let name = "kvd_lease_reads_total";
+        self.family(name, COUNTER, "Reads at the level lease, by whether a lease covered them.");
+        self.sample(name, &[("covered", "true")], leases.covered_reads);
+        self.sample(name, &[("covered", "false")], leases.other_reads);
+
+        let name = "kvd_lease_wait_seconds_total";
+        if !leases.waits.is_empty() {
+            self.family(name, COUNTER, "Time for which committed writes waited for the holder of a read lease.");
+        }
+        for (holder, waited) in &leases.waits {
+            self.sample(name, &[("holder", &holder.to_string())], waited.as_secs_f64());
         }
     }
 

@@ -26,7 +26,7 @@ fn read(head: &RequestHead<'_>) -> Option<&'static Endpoint> {
 /// Returns whether all up-to-date members give the same response to a read. This is true for reads of the current
 /// values of named keys. It is not true for old versions, because members may retain different amounts of history.
 pub fn is_member_independent(head: &RequestHead<'_>) -> bool {
-    let is_of_keys = |endpoint: &Endpoint| matches!(endpoint.name, "get" | "mget" | "getTtl");
+    let is_of_keys = |endpoint: &Endpoint| matches!(endpoint.name, "get" | "mget" | "getTtl" | "members");
     let is_of_now = || {
         let query = head.query_text().and_then(Query::parse);
         query.is_ok_and(|mut query| query.take("rev").is_none())

@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
+use kvd_cluster::{Cluster, lease_reads};
 use kvd_engine::MemoryPolicy;
 use kvd_rest::body::{ClientMemoryStats, InfoAnswer, InfoLimits, MemoryHolder, StatsAnswer};
-use kvd_rest::metrics::{Buckets, OperationTimings, Timings};
+use kvd_rest::metrics::{Buckets, LeaseMetrics, OperationTimings, Timings};
 use kvd_store::timing::{Distribution, FSYNCS, OVERLAPPING_BATCHES, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Access, Backend, CLIENTS, PEERS, Principal, TRANSACTIONS, every};
 
@@ -85,8 +86,14 @@ pub(crate) fn timings(server: &ServerState, backend: &Backend) -> Timings {
         raft_commits: backend.member().map(|_| buckets(&RAFT_COMMITS.read())),
         // Relaxed: the count is only a statistic.
         overlapping_batches: backend.member().map(|_| OVERLAPPING_BATCHES.load(Ordering::Relaxed)),
+        leases: backend.member().map(|member| lease_metrics(member.cluster())),
         snapshots: is_durable.then(|| buckets(&SNAPSHOTS.read())),
     }
+}
+
+fn lease_metrics(cluster: &Cluster) -> LeaseMetrics {
+    let [covered_reads, other_reads] = lease_reads();
+    LeaseMetrics { covered_reads, other_reads, waits: cluster.lease_waits() }
 }
 
 /// Builds the response to `GET /v1/info`.

@@ -182,7 +182,12 @@ impl LeaderClock {
         self.frozen_until = Some(self.read + duration);
     }
 
-    fn wanted_ms(&self) -> u64 {
+    pub(crate) fn limit_ms(&self) -> u64 {
+        self.limit_ms
+    }
+
+    /// Returns the time that the clock would show without its limit.
+    pub(crate) fn wanted_ms(&self) -> u64 {
         self.wanted.as_millis() as u64
     }
 }

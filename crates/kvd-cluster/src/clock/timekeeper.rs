@@ -171,6 +171,18 @@ impl Timekeeper {
         released.await;
     }
 
+    /// Advances the store's clock. Returns the time that it would show without its limit, and that limit, or `None` on a follower.
+    pub(crate) fn leader_times(&self) -> Option<(u64, u64)> {
+        let mut state = self.state();
+        self.advance(&mut state);
+        state.leader.as_ref().map(|clock| (clock.wanted_ms(), clock.limit_ms()))
+    }
+
+    /// Returns the end of the last applied time grant.
+    pub(crate) fn granted_ms(&self) -> u64 {
+        self.state().grant.until_ms
+    }
+
     /// Returns how long a command has been waiting for a grant.
     pub(crate) fn waited(&self) -> Duration {
         self.state().wanted_since.map_or(Duration::ZERO, |since| since.elapsed())

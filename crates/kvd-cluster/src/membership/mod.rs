@@ -208,6 +208,8 @@ impl Cluster {
 
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
+            // After two steps of a change, a quorum might include no member that has backed a lease.
+            let _pause = self.pause_leases().await;
             self.heartbeats.prepare_write().await;
             let precondition = self.required_term().map(|term| Precondition::CommittedLeaderId {
                 committed_leader_id: *LogId::new_term_index(term, 0).committed_leader_id(),

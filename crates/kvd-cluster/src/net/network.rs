@@ -49,8 +49,8 @@ pub(crate) struct Network {
     /// The load of the node, if this member is a replica of a partition.
     pub(crate) load: Option<Arc<Load>>,
     pub(crate) election_timeout: Duration,
-    /// The earliest time at which this member may start an election. Before that, the leader may still hold a lease
-    /// that this member granted before restarting.
+    /// The earliest time at which this member may start an election. Before that, a leader of 0.6 may still hold a
+    /// lease that this member granted before restarting.
     pub(crate) campaigns_from: Instant,
 }
 
@@ -167,12 +167,13 @@ impl Client {
             Ok(accepted) => {
                 let index = accepted.map_or(0, |id| id.index());
                 peers.followers.with(self.to, |follower| {
-                    follower.acknowledge(term, index, sent);
+                    follower.acknowledge(term, index);
                     if is_heartbeat {
                         follower.round_trip = Some(sent.elapsed());
                     }
                 });
                 self.network.quorum_space.note_response(self.to);
+                applier.leases.holders.note_acknowledgement();
             }
             Err(AppendError::Conflict { .. }) if was_acknowledged => {
                 peers.followers.note_lost_log(self.to);

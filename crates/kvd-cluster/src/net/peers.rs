@@ -45,6 +45,8 @@ pub enum Kind {
     Reads(usize),
     /// Tests of the link.
     Probe,
+    /// The requests for read leases, and for the promises that back them.
+    Lease,
 }
 
 impl Kind {
@@ -53,7 +55,7 @@ impl Kind {
     pub(crate) fn in_flight_max(self) -> usize {
         match self {
             Kind::Log => APPENDS_MAX,
-            Kind::Reads(_) => ROUNDS_MAX,
+            Kind::Reads(_) | Kind::Lease => ROUNDS_MAX,
             Kind::Heartbeat | Kind::Snapshot | Kind::Change | Kind::Health | Kind::Probe => 1,
         }
     }

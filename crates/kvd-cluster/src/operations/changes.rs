@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::metrics::WaitError;
@@ -138,6 +138,7 @@ impl Cluster {
     }
 
     async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), ClusterError> {
+        let pause = self.pause_leases().await;
         self.heartbeats.prepare_write().await;
         let too_slow = |_| ClusterError::Members("the next leader is unreachable or far behind".to_owned());
         let ready = async {
@@ -155,7 +156,8 @@ impl Cluster {
 
         let term = self.term();
         self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))?;
-        tokio::spawn(end_failed_transfer(self.raft.clone(), term, next, 2 * self.election_timeout));
+        let ending = end_failed_transfer(self.raft.clone(), term, next, 2 * self.election_timeout);
+        tokio::spawn(ending.map(move |()| drop(pause)));
         Ok(())
     }
 

@@ -97,7 +97,7 @@ impl Cluster {
             {
                 return Err(io::Error::other("the candidate has lost part of its log"));
             }
-            // The leader may hold a lease that this member granted before it restarted.
+            // A leader of 0.6 may hold a lease that this member granted before it restarted.
             PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
                 if !candidate.is_asked_for() && self.started_at.elapsed() < self.election_timeout =>
             {
@@ -143,6 +143,8 @@ impl Cluster {
                 Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Health => ResponseBody::Health(self.health()),
+            PeerRequest::Lease(report) => Box::pin(self.read_context.grant_lease(report)).await?,
+            PeerRequest::Promise(term) => self.read_context.promise(term)?,
             PeerRequest::Probe(view) => self.exchange_views(view),
             PeerRequest::Rejoin(id) => {
                 if id == self.id() {
@@ -173,6 +175,10 @@ impl Cluster {
         check_contiguous(ids.clone().map(|id| id.index()))?;
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
 
+        if has_entries && !failpoint!(FollowerIgnoresPromise) {
+            self.applier.leases.promises.admit(WireVote::from(&request.vote).term).await;
+        }
+        self.applier.leases.marks.mark(&request.entries);
         self.reserve(&mut request).await?;
 
         // The first poll queues the request for Raft. The next append can then follow, so that one fsync covers both.

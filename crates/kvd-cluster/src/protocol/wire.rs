@@ -62,6 +62,12 @@ pub(crate) enum PeerRequest {
     /// Tests the link to the receiver, and requests its view in return. A member of 0.6 refuses it.
     #[n(13)]
     Probe(#[n(0)] View),
+    /// Asks the leader of the sender's term for a read lease. A member of 0.6 refuses it.
+    #[n(14)]
+    Lease(#[n(0)] TermReport),
+    /// Asks a member to back a read lease of this term. A member of 0.6 refuses it.
+    #[n(16)]
+    Promise(#[n(0)] u64),
 }
 
 /// The state of one member's links. See `net::reachability`.
@@ -230,6 +236,22 @@ pub(crate) struct ReadIndex {
     pub(crate) index: u64,
 }
 
+/// The grant of a read lease. Its times are in ms since the Unix epoch.
+#[derive(Encode, Decode)]
+pub(crate) struct LeaseGrant {
+    /// The index of the leader's last entry.
+    #[n(0)]
+    pub(crate) last_index: u64,
+    /// The time that the leader's clock would show without its limit.
+    #[n(1)]
+    pub(crate) clock_ms: u64,
+    #[n(2)]
+    pub(crate) limit_ms: u64,
+    /// The time that the leader's readers use for expiry.
+    #[n(3)]
+    pub(crate) readers_ms: u64,
+}
+
 #[derive(Encode, Decode)]
 pub(crate) struct Enter {
     #[n(0)]
@@ -366,6 +388,8 @@ pub(crate) enum ResponseBody {
     Health(#[n(0)] Option<Health>),
     #[n(14)]
     View(#[n(0)] View),
+    #[n(15)]
+    Lease(#[n(0)] LeaseGrant),
 }
 
 #[derive(Encode, Decode)]

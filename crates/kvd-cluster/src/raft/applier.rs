@@ -35,6 +35,7 @@ pub(crate) use self::proposals::BYTES_IN_FLIGHT_MAX;
 use self::proposals::SealedGroup;
 use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
+use crate::leases::Leases;
 use crate::protocol::control::{
     ClusterMetadata, ControlEntry, LeadershipStart, LogPosition, Members, OLDEST_PEER, RaftBatch, apply_mark,
 };
@@ -72,6 +73,7 @@ pub(crate) struct LogApplier {
     engine: Engine,
     pub(crate) time: Timekeeper,
     pub(crate) checksums: Checksums,
+    pub(crate) leases: Leases,
     state: Mutex<State>,
     /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
     progress: Condvar,
@@ -152,10 +154,13 @@ impl LogApplier {
             State { worker, index: at.0, revision, last_ignored: 0, metadata, awaited: None, leader: None, waiting: 0 };
         let state = Mutex::new(state);
         let leadership = watch::Sender::new(None);
+        let leases = Leases::default();
+        leases.marks.note_applied(at.0);
         LogApplier {
             engine,
             time,
             checksums: Checksums::default(),
+            leases,
             state,
             progress: Condvar::new(),
             leadership,
@@ -291,6 +296,7 @@ impl LogApplier {
     fn publish_visible(&self, state: &State) {
         if self.engine.revision().0 >= state.revision {
             let at = LogPosition { term: state.metadata.term, index: state.index };
+            self.leases.marks.note_applied(at.index);
             self.visible.send_replace(VisibleState { at, revision: state.revision });
         }
     }

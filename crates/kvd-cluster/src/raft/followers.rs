@@ -25,9 +25,6 @@ pub(crate) struct Followers {
 pub(crate) struct Follower {
     /// A term in which this member was the leader, and the highest index that the follower acknowledged in it.
     acknowledged: Option<LogPosition>,
-    /// The time at which the leader sent the newest request that the follower acknowledged in the term of
-    /// `acknowledged`.
-    renewed: Option<Instant>,
     /// The time at which the leader sent the newest node heartbeat that the follower accepted.
     pub(crate) accepted_node_heartbeat: Option<Instant>,
     /// How long the latest Raft heartbeat took. The follower answers it without waiting for its disk.
@@ -49,12 +46,9 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn acknowledge(&mut self, term: u64, index: u64, sent: Instant) {
+    pub(crate) fn acknowledge(&mut self, term: u64, index: u64) {
         if self.acknowledged.is_none_or(|before| (before.term, before.index) < (term, index)) {
             self.acknowledged = Some(LogPosition { term, index });
-        }
-        if self.has_acknowledged(term, index) {
-            self.renewed = self.renewed.max(Some(sent));
         }
     }
 
@@ -81,9 +75,9 @@ impl Follower {
         (confirmed.elapsed() < recent && !self.is_absent && !self.has_lost_log).then_some(credit)
     }
 
-    /// Whether the follower's promise not to vote against the leader of `term` still holds.
-    pub(crate) fn holds_lease(&self, term: u64, lease: Duration) -> bool {
-        self.has_acknowledged(term, 0) && !self.has_lost_log && self.renewed.is_some_and(|sent| sent.elapsed() < lease)
+    /// Returns the highest index that the follower has acknowledged in `term`, or 0.
+    pub(crate) fn acknowledged_index(&self, term: u64) -> u64 {
+        self.acknowledged.filter(|at| at.term == term).map_or(0, |at| at.index)
     }
 
     pub(crate) fn has_acknowledged(&self, term: u64, index: u64) -> bool {

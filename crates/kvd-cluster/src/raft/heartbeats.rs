@@ -1,10 +1,10 @@
 //! A member's heartbeat state: whether its leader has a quorum, and whether its group is *quiescent*.
 //!
 //! As in TiKV and CockroachDB, an idle partition sends no Raft heartbeats. Its leader's node instead lists it in one node
-//! heartbeat for each other node (see `host`). A write, a lease read, a refused node heartbeat, silence or a key that
+//! heartbeat for each other node (see `host`). A write, a refused node heartbeat, silence or a key that
 //! is about to expire ends the quiescence.
 //!
-//! Node heartbeats keep a group alive and carry its time. They grant no lease and commit nothing, and linearizable reads do not
+//! Node heartbeats keep a group alive and carry its time. They commit nothing, and linearizable reads do not
 //! use them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, TryStreamExt as _};
+use kvd_failpoints::failpoint;
 use kvd_journal::IncomingSnapshot;
 use kvd_types::Revision;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -20,6 +21,7 @@ use crate::protocol::control::{ClusterMetadata, LogPosition};
 use crate::protocol::halt::Halt;
 use crate::protocol::types::{LogId, StoredMembership, Types, payload_bytes};
 use crate::raft::applier::LogApplier;
+use crate::raft::followers::Followers;
 use crate::runtime::offload::{offload, offload_if_large};
 
 /// Applying an entry of many small keys takes at least this many times as long as copying it.
@@ -34,6 +36,7 @@ pub(crate) type Raft = openraft::Raft<Types, Machine>;
 pub(crate) struct Machine {
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
+    pub(crate) followers: Arc<Followers>,
     /// Set when a snapshot from the leader has been installed and the store must be reopened.
     pub(crate) is_replaced: watch::Sender<bool>,
     pub(crate) newest: LatestSnapshot,
@@ -90,6 +93,25 @@ impl RaftSnapshotBuilder<Types> for LatestSnapshot {
     }
 }
 
+impl Machine {
+    /// Waits until no member can read under a lease without knowing of the entry at `at`.
+    async fn wait_for_leases(&self, at: LogPosition) {
+        let leases = &self.applier.leases;
+        // A new leader also commits entries of earlier terms, which the holders of those terms may not know.
+        let term = self.log.reported_term().map_or(at.term, |term| term.max(at.term));
+        // A sole voter is the only possible holder, so its restart need not wait.
+        if !leases.promises.is_admitted(term) && self.applier.voters_count() > 1 && !failpoint!(NewLeaderIgnoresPromise)
+        {
+            leases.promises.admit(term).await;
+        }
+
+        if leases.holders.exist() && !failpoint!(HoldersIgnored) {
+            let has_entry = |id| self.followers.with(id, |follower| follower.has_acknowledged(at.term, at.index));
+            Box::pin(leases.holders.wait_for(has_entry)).await;
+        }
+    }
+}
+
 impl RaftStateMachine<Types> for Machine {
     type SnapshotData = SnapshotSource;
     type SnapshotBuilder = LatestSnapshot;
@@ -126,6 +148,7 @@ impl RaftStateMachine<Types> for Machine {
             let entry =
                 entry.ok_or_else(|| io::Error::other(format!("the committed entry {log_id} is not in the log")))?;
 
+            self.wait_for_leases(LogPosition::from(&log_id)).await;
             let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.applier.apply(&entry)) {
                 Ok(outcome) => outcome,
                 Err(error) => {

@@ -16,8 +16,10 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `coalescer` | Coalesces concurrent callers into one request |
+//! | `lease` | Reads that need no other member, because this one holds a lease |
 
 mod coalescer;
+pub(crate) mod lease;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -26,14 +28,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use kvd_engine::Engine;
 use kvd_failpoints::failpoint;
 use kvd_types::Now;
-use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{LinearizableReadError, RaftError};
 
 use crate::error::ClusterError;
 use crate::log::Log;
@@ -41,7 +40,6 @@ use crate::net::peers::{Kind, Peers};
 use crate::protocol::control::Peer;
 use crate::protocol::wire::{PeerRequest, ReadIndex, ResponseBody, TermReport};
 use crate::raft::applier::{LogApplier, VisibleState};
-use crate::raft::heartbeats::Heartbeats;
 use crate::raft::machine::Raft;
 use crate::reads::coalescer::{Outcome, RequestCoalescer};
 
@@ -59,11 +57,9 @@ pub(crate) struct ReadContext {
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
-    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) peers: Peers,
     /// The timeout for requests to other members.
     pub(crate) timeout: Duration,
-    pub(crate) lease: Duration,
 }
 
 /// Makes reads linearizable. The reads on one thread share an instance, which batches their requests to other members.
@@ -73,6 +69,8 @@ pub struct Reads {
     /// Coalesces a follower's read index requests.
     catching_up: RequestCoalescer,
     client: Arc<ReadIndexClient>,
+    /// The number of the thread.
+    thread: usize,
 }
 
 struct ReadIndexClient {
@@ -103,34 +101,13 @@ impl Reads {
         };
         let confirming = coalesce(|client| Box::pin(async move { client.confirm().await }));
         let catching_up = coalesce(|client| Box::pin(async move { client.catch_up().await }));
-        Reads { confirming, catching_up, client }
+        Reads { confirming, catching_up, client, thread: number }
     }
 
     /// Confirms with a quorum that this member is still the leader, which proves that the data it has just read was
     /// current.
     pub async fn confirm(&self) -> Result<(), ClusterError> {
         if failpoint!(ReadUnconfirmed) { Ok(()) } else { self.confirming.wait().await }
-    }
-
-    /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
-    /// lease). This relies on the members' clocks. Falls back to asking a quorum.
-    pub fn has_lease(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
-        Box::pin(async move {
-            let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.client.member;
-            // Only Raft heartbeats renew the lease.
-            heartbeats.wake();
-            let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
-            let members = applier.members();
-
-            // Check both: openraft tracks leadership transfers, which end a lease, and `followers` tracks lost logs.
-            let holds = |id: &u64| {
-                *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease))
-            };
-            if !members.is_quorum(&members.ids().filter(holds).collect()) {
-                return self.confirm().await;
-            }
-            check_lease(raft).await
-        })
     }
 
     /// Waits on a follower until every write acknowledged before this call is visible locally.
@@ -281,14 +258,5 @@ impl ReadIndexClient {
             return Err(far_behind());
         }
         Ok(())
-    }
-}
-
-async fn check_lease(raft: &Raft) -> Outcome {
-    match raft.ensure_linearizable(ReadPolicy::LeaseRead).await {
-        Ok(_) => Ok(()),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ClusterError::NotLeader),
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ClusterError::NoQuorum),
-        Err(RaftError::Fatal(fatal)) => Err(ClusterError::Stopped(fatal.to_string())),
     }
 }

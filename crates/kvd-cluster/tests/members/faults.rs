@@ -20,6 +20,7 @@ use tokio::runtime::Builder;
 use tokio::sync::RwLock;
 
 use crate::members::group::{Group, LONG_ELECTION, SHORT_ELECTION, commit, key, overlaps, read, read_at, write};
+use crate::members::leases::read_leased;
 use crate::members::network::Network;
 use crate::members::time::{pass, until};
 
@@ -29,6 +30,9 @@ pub(crate) static INJECTION_LOCK: RwLock<()> = RwLock::const_new(());
 
 /// The number of faults per run.
 const FAULTS: usize = 12;
+
+/// With read leases, a member is replaced after this many faults.
+const FAULTS_PER_REPLACEMENT: usize = 5;
 
 /// The time after which a run is considered hung.
 const RUN_MAX: Duration = Duration::from_secs(60);
@@ -51,8 +55,25 @@ const LARGE_BYTES: usize = 600 << 10;
 /// The acknowledged writes, as revision, key and value.
 type Acknowledged = Arc<Mutex<Vec<(Revision, String, String)>>>;
 
+/// The cluster of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    /// Three members with linearizable reads.
+    Plain,
+    /// This many members, which read under a lease if they can. Some of them are replaced.
+    ReadLeases(u64),
+}
+
+/// What the clients of a run have achieved.
+struct Tally {
+    acknowledged: usize,
+    leased_reads: u64,
+}
+
 struct Clients {
     network: Network,
+    setup: Setup,
+    leased_reads: AtomicU64,
     acknowledged: Acknowledged,
     /// The acknowledged edits of collections.
     edited: Mutex<Vec<(Revision, Key<'static>)>>,
@@ -176,7 +197,7 @@ async fn read_leases(clients: Arc<Clients>) {
     let mut expired = 0;
     while !clients.is_over() {
         let number = clients.lease.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `renew_leases`
-        match read_anywhere(&clients.network, &format!("lease {number}"), &mut random).await {
+        match read_anywhere(&clients, &format!("lease {number}"), &mut random).await {
             Some(None) => expired = number,
             Some(Some(_)) if number == expired => clients.report(format!("lease {number} has come back")),
             _ => {}
@@ -186,8 +207,15 @@ async fn read_leases(clients: Arc<Clients>) {
 }
 
 /// Makes a linearizable read on a random member. Returns `None` if it fails.
-async fn read_anywhere(network: &Network, name: &str, random: &mut SmallRng) -> Option<Option<String>> {
-    let member = network.members().choose(random).cloned()?;
+async fn read_anywhere(clients: &Clients, name: &str, random: &mut SmallRng) -> Option<Option<String>> {
+    let member = clients.network.members().choose(random).cloned()?;
+    if clients.setup != Setup::Plain
+        && let Some(value) = read_leased(&member, name)
+    {
+        clients.leased_reads.fetch_add(1, Ordering::Relaxed); // a count that publishes no data
+        return Some(value);
+    }
+
     if let Some(leadership) = member.leadership_id() {
         let value = read(member.engine(), name);
         member.reads().confirm().await.ok()?;
@@ -234,6 +262,10 @@ async fn count(clients: Arc<Clients>) {
         if written.is_ok() {
             clients.counted.store(number, Ordering::Release); // Release: pairs with the load in `counted`
         }
+        if clients.setup != Setup::Plain {
+            // No lease covers a key that always has a write in flight.
+            pass(random.random_range(0..40)).await;
+        }
     }
 }
 
@@ -243,7 +275,7 @@ async fn read_count(clients: Arc<Clients>) {
     while !clients.is_over() {
         // A linearizable read must return the latest value on any member.
         let before = clients.counted().max(seen);
-        if let Some(found) = read_anywhere(&clients.network, "count", &mut random).await {
+        if let Some(found) = read_anywhere(&clients, "count", &mut random).await {
             seen = found.map_or(0, |count| count.parse().unwrap());
             if seen < before {
                 clients.report(format!("the count is {seen} after {before} was acknowledged or read"));
@@ -305,13 +337,41 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
     group.reopen().await;
 }
 
-/// Runs a cluster through random faults. Returns the number of acknowledged writes. Fails as soon as a member halts,
-/// because the members can then never converge.
-async fn run(seed: u64) -> Result<usize, String> {
-    let group = Group::of_three_apart(seed, SHORT_ELECTION, ONE_WAY).await;
+/// Adds a member, and removes a follower. That follower keeps running for a while, and clients can still read from it.
+async fn replace_follower(group: &mut Group) {
+    group.network.heal();
+    let leader = group.working_leader().await;
+    let old = *group.running.keys().find(|id| **id != leader).expect("there is a follower");
+    group.add(group.disks.keys().last().expect("there are members") + 1).await;
+
+    let old_id = group.running[&old].cluster.id();
+    let remove = async || {
+        let leader = &group.running[&group.leader().await].cluster;
+        let is_listed = leader.members().iter().any(|member| member.id == old_id);
+        if leader.id() == old_id {
+            leader.transfer_leadership().await;
+            return None;
+        }
+        if is_listed { leader.remove(old_id).await.ok() } else { Some(()) }
+    };
+    until("a follower to be removed", remove).await;
+
+    pass(400).await;
+    group.stop(old).await;
+}
+
+/// Runs a cluster through random faults. Fails as soon as a member halts, because the members can then never converge.
+async fn run(seed: u64, setup: Setup) -> Result<Tally, String> {
+    let mut group = Group::of_three_apart(seed, SHORT_ELECTION, ONE_WAY).await;
+    if let Setup::ReadLeases(members) = setup {
+        for id in 4..=members {
+            group.add(id).await;
+        }
+    }
+
     let network = group.network.clone();
     tokio::select! {
-        result = run_faults(group, seed) => result,
+        result = run_faults(group, seed, setup) => result,
         halt = first_halt(&network) => Err(format!("a member halted: {halt:?}")),
     }
 }
@@ -326,9 +386,11 @@ async fn first_halt(network: &Network) -> Halt {
     }
 }
 
-async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
+async fn run_faults(mut group: Group, seed: u64, setup: Setup) -> Result<Tally, String> {
     let clients = Arc::new(Clients {
         network: group.network.clone(),
+        setup,
+        leased_reads: AtomicU64::new(0),
         acknowledged: Arc::default(),
         edited: Mutex::default(),
         counted: Arc::default(),
@@ -349,8 +411,11 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     tasks.push(tokio::spawn(read_count(Arc::clone(&clients))));
 
     let mut random = SmallRng::seed_from_u64(seed);
-    for _ in 0..FAULTS {
+    for number in 1..=FAULTS {
         fault(&mut group, &mut random).await;
+        if setup != Setup::Plain && number % FAULTS_PER_REPLACEMENT == 0 {
+            replace_follower(&mut group).await;
+        }
         clients.check_reads()?;
     }
 
@@ -370,10 +435,11 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let result = group.running.keys().try_for_each(|id| check_writes(&group, *id, &acknowledged));
     let result = result.and_then(|()| check_collections(&group, &clients.edited.lock().unwrap()));
 
-    for id in [1, 2, 3] {
+    for id in Vec::from_iter(group.running.keys().copied()) {
         group.stop(id).await;
     }
-    result.map(|()| acknowledged.len())
+    let leased_reads = clients.leased_reads.load(Ordering::Relaxed); // a count that publishes no data
+    result.map(|()| Tally { acknowledged: acknowledged.len(), leased_reads })
 }
 
 /// Checks that a member has every acknowledged write at its revision.
@@ -412,12 +478,28 @@ async fn acknowledged_writes_survive_random_faults() {
     let overlaps_before = overlaps();
     let mut acknowledged = 0;
     for seed in 0..seeds {
-        acknowledged += run(seed).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        let tally = run(seed, Setup::Plain).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        acknowledged += tally.acknowledged;
     }
 
     let overlapping = overlaps() - overlaps_before;
     println!("{acknowledged} writes were acknowledged in {seeds} runs, and {overlapping} batches overlapped");
     assert!(acknowledged > 0 && overlapping > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn no_read_under_a_lease_is_stale_during_random_faults() {
+    let _alone = INJECTION_LOCK.read().await;
+    let seeds = std::env::var("KVD_CLUSTER_RUNS").map_or(2, |runs| runs.parse().expect("a number of runs"));
+    let mut leased_reads = 0;
+    for seed in 0..seeds {
+        let setup = Setup::ReadLeases(if seed % 2 == 0 { 3 } else { 5 });
+        let tally = run(seed, setup).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        leased_reads += tally.leased_reads;
+    }
+
+    println!("{leased_reads} reads were answered under a lease in {seeds} runs");
+    assert!(leased_reads > 0);
 }
 
 /// Runs a test that injects a bug, and removes the bug afterwards. The test need not stop its members.
@@ -445,7 +527,7 @@ async fn assert_detected(bug: Fault) {
     for seed in 0..30 {
         // A run that hangs shows no violation, so it is abandoned early. The limit grows, to suit a slow machine.
         let limit = RUN_MAX.min(RUN_LIMIT_STEP * (seed as u32 + 1));
-        let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed)).catch_unwind()).await;
+        let run = tokio::time::timeout(limit, AssertUnwindSafe(run(seed, Setup::Plain)).catch_unwind()).await;
         if let Ok(Ok(Err(violation))) = run {
             println!("{bug:?} was detected with seed {seed}: {violation}");
             return;

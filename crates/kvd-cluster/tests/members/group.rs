@@ -113,6 +113,18 @@ impl Group {
         cluster.shutdown().await;
     }
 
+    /// Restarts all members with another election timeout.
+    pub(crate) async fn restart_with(&mut self, election_timeout: Duration) {
+        self.election_timeout = election_timeout;
+        let ids: Vec<u64> = self.running.keys().copied().collect();
+        for id in &ids {
+            self.stop(*id).await;
+        }
+        for id in ids {
+            self.start(id).await;
+        }
+    }
+
     /// Cuts a member's power, so that unsynced data is lost or torn.
     pub(crate) async fn lose_power(&mut self, id: u64, seed: u64) {
         // Fail the disk first, so that the member cannot acknowledge anything else as durable while it stops.

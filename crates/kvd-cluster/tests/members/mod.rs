@@ -2,6 +2,7 @@
 
 mod faults;
 mod group;
+mod leases;
 mod network;
 mod overlap;
 mod recovery;

@@ -23,6 +23,10 @@ struct State {
     members: BTreeMap<u64, Weak<Cluster>>,
     /// The blocked links, as (sender, receiver).
     cut: BTreeSet<(u64, u64)>,
+    /// The kinds of request that a link drops, with its sender and receiver.
+    blocked: Vec<(u64, u64, Kind)>,
+    /// A further delay of the responses to one kind of request.
+    late_responses: Option<(Kind, Duration)>,
     /// The percentage of messages that are lost.
     lost_of_100: u32,
     late_us_max: u64,
@@ -47,6 +51,8 @@ impl Network {
         Network(Arc::new(Mutex::new(State {
             members,
             cut,
+            blocked: Vec::new(),
+            late_responses: None,
             lost_of_100: 0,
             late_us_max: 300,
             delay: Duration::ZERO,
@@ -86,6 +92,23 @@ impl Network {
         self.state().cut.insert((from, to));
     }
 
+    /// Blocks all messages to and from a member.
+    pub(crate) fn isolate(&self, id: u64) {
+        let mut state = self.state();
+        let links: Vec<_> = state.members.keys().flat_map(|other| [(id, *other), (*other, id)]).collect();
+        state.cut.extend(links);
+    }
+
+    /// Drops the requests of one kind from `from` to `to`.
+    pub(crate) fn block(&self, from: u64, to: u64, kind: Kind) {
+        self.state().blocked.push((from, to, kind));
+    }
+
+    /// Delays the responses to one kind of request further. A link that is cut meanwhile still delivers them.
+    pub(crate) fn delay_responses(&self, kind: Kind, delay: Duration) {
+        self.state().late_responses = Some((kind, delay));
+    }
+
     pub(crate) fn set_losses(&self, lost_of_100: u32) {
         self.state().lost_of_100 = lost_of_100;
     }
@@ -112,6 +135,8 @@ impl Network {
     pub(crate) fn heal(&self) {
         let mut state = self.state();
         state.cut.clear();
+        state.blocked.clear();
+        state.late_responses = None;
         state.lost_of_100 = 0;
         state.slow = None;
     }
@@ -140,7 +165,8 @@ impl Network {
             self.state().appended_bytes += request.len();
         }
 
-        let Some(late_us) = self.send(from, to) else {
+        let is_blocked = self.state().blocked.contains(&(from, to, kind));
+        let Some(late_us) = self.send(from, to).filter(|_| !is_blocked) else {
             drop(arrival);
             return std::future::pending().await;
         };
@@ -163,6 +189,11 @@ impl Network {
 
         let response = handling.await;
         self.pass(to, from).await;
+        let late_responses = self.state().late_responses.filter(|(late, _)| *late == kind);
+        if let Some((_, delay)) = late_responses {
+            time::be_late(delay.as_micros() as u64).await;
+        }
+
         Ok(match self.state().levels.get(&to) {
             Some(level) => with_level(&response, *level),
             None => response,

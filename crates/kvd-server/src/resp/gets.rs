@@ -23,7 +23,12 @@ const IN_FLIGHT_COPIES: usize = 4;
 /// Serves the simple GETs at the start of `input` until the output is full. Returns the number of bytes consumed.
 #[inline]
 pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usize {
-    let Some(store) = plain_get::read(input).and_then(|_| store_for_plain_gets(session)) else { return 0 };
+    if plain_get::read(input).is_none() {
+        return 0;
+    }
+    let lease = session.store.and_then(|store| store.lease(session.receipt.reads));
+    let store = if lease.is_some() { store_for_leased_gets(session) } else { store_for_plain_gets(session) };
+    let Some(store) = store else { return 0 };
     session.last_command = Some(kvd_redis::GET);
 
     let mut answered = 0;
@@ -32,6 +37,7 @@ pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usiz
         let mut count = 0;
         while count < CHUNK
             && let Some((key, len)) = plain_get::read(&input[answered..])
+            && lease.is_none_or(|lease| store.covers_gets(lease, session.database, &[key]))
         {
             keys[count] = key;
             count += 1;
@@ -64,6 +70,23 @@ fn store_for_plain_gets<'s>(session: &mut Session<'s>) -> Option<&'s Store> {
         && session.queue.is_none()
         && !session.login.is_unauthenticated();
     session.store.filter(|store| is_usual && can_read_visible(session, store))
+}
+
+/// Works like [`store_for_plain_gets`] on a member that holds a lease, whether it leads or follows.
+fn store_for_leased_gets<'s>(session: &mut Session<'s>) -> Option<&'s Store> {
+    session.resume();
+    // A proxied connection needs the request loop, which returns it to its follower.
+    let is_usual = !session.has_unusual_state()
+        && !session.is_no_touch
+        && !session.should_close
+        && !session.is_in_transaction()
+        && !session.login.is_unauthenticated()
+        && !session.is_proxied();
+    let store = session.store.filter(|store| is_usual && store.is_visible(session.receipt.position))?;
+
+    // The lease replaces the barrier. The request loop refreshes this flag.
+    session.confirms = false;
+    Some(store)
 }
 
 /// Returns the store if it is partitioned, and `input` starts with a simple GET that can use its fast path.

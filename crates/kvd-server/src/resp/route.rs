@@ -193,7 +193,7 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
     let reads_locally = !session.is_follower || session.receipt.reads.is_local();
     match plan {
         _ if session.needs_auth(spec) => true,
-        Plan::Action(Action::Ping(_)) => true,
+        Plan::Action(Action::Ping(_) | Action::Echo(_)) => true,
         // The leader keeps a connection while it watches keys, so the leader's session has nothing to forget.
         Plan::Action(Action::Unwatch) if !session.is_relaxed => true,
         _ if session.has_upstream => session.has_read_index && is_read_for_follower(session, spec, plan),
@@ -217,12 +217,18 @@ fn is_read_for_follower(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'
     !is_blocking && !concerns_eviction && access_of(plan, session.database).is_key_read()
 }
 
-/// Handles a request that this member cannot serve yet. On a follower, a read waits for the read index. On the leader, the
-/// session switches to linearizable reads.
+/// Handles a request that this member cannot serve yet. On a follower, a read waits for the read index unless a lease
+/// covers it. On the leader, a session with `local` reads switches to linearizable ones.
 async fn choose_executor(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Executor {
     let mut is_late = false;
     if session.is_follower && is_read_for_follower(session, spec, plan) {
         let Some(store) = session.store else { return Executor::Here };
+        if session.receipt.reads == Reads::Lease && store.is_read_leased(&access_of(plan, session.database)) {
+            // The client's token may have been revoked just before.
+            session.resume();
+            return Executor::Here;
+        }
+
         let caught_up = session.wait(async |_| store.wait_read_index().await).await;
         session.has_read_index = matches!(caught_up, Ok(true));
         is_late = caught_up.is_err();

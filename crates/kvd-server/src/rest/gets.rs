@@ -5,9 +5,11 @@ use std::io;
 use std::rc::Rc;
 
 use arrayvec::ArrayVec;
+use kvd_cluster::Lease;
 use kvd_engine::Found;
 use kvd_rest::plain_get::{HeadWriter, Next, Value};
 use kvd_rest::problem::Problem;
+use kvd_rest::reads::Reads;
 use kvd_store::{CLIENTS, Principal, SMALL_BYTES, Store};
 use kvd_types::output::Output;
 use kvd_types::{CollectionRef, Database, Key};
@@ -26,7 +28,7 @@ pub(super) enum NextInput {
     Any,
     /// No input, or input that is not a complete plain GET.
     Other,
-    /// A GET that this follower can serve after it reaches the read index.
+    /// A GET that no lease covers, and that a follower can serve after it reaches the read index.
     Late,
     /// A GET that `dispatch` must proxy, or answer with an error.
     Refused,
@@ -59,19 +61,23 @@ pub(super) async fn serve<'a>(
     debug_assert!(output.is_empty() || !store.confirms_reads());
 
     let receipt = store.receipt(service.server.reads);
-    let mut is_newest = false;
+    let mut lease = store.lease(service.server.reads);
+    let mut is_newest = lease.is_some();
     let is_confirmed = async |output: &Output| {
         let _charge = turn.charge(output, 0);
         store.barrier(receipt).await.is_ok()
     };
     let catch_up = async |output: &Output| {
         let _charge = turn.charge(output, 0);
+        if service.server.reads == Reads::Lease {
+            store.count_lease_reads(1, false);
+        }
         store.wait_read_index().await
     };
     let mut held = HeldGets::begin(store);
 
     let follows = loop {
-        let (length, count, follows) = look_up(turn, &input[answered..], is_newest, &mut first, output);
+        let (length, count, follows) = look_up(turn, &input[answered..], (is_newest, lease), &mut first, output);
         answered += length;
         held.add(count);
         match follows {
@@ -86,9 +92,9 @@ pub(super) async fn serve<'a>(
                 sent = answered;
                 held = HeldGets::begin(store);
             }
-            // This member just lost leadership, and the responses that it buffered as leader still need
-            // confirmation.
+            // The lease does not cover the next keys, or this member has just lost the leadership. The buffered responses go first.
             NextInput::Late if answered > 0 => break NextInput::Other,
+            NextInput::Late if lease.take().is_some() => is_newest = false,
             NextInput::Late => match catch_up(output).await {
                 Ok(true) => is_newest = true,
                 failed => {
@@ -111,11 +117,12 @@ pub(super) async fn serve<'a>(
     Ok((answered, follows))
 }
 
-/// Serves one chunk of plain GETs. Returns the numbers of bytes and requests consumed, and the kind of input that follows.
+/// Serves one chunk of plain GETs. `is_newest` says that they need no barrier, or with a lease only those that it covers.
+/// Returns the numbers of bytes and requests consumed, and the kind of input that follows.
 fn look_up<'a>(
     turn: &Turn<'_>,
     input: &'a [u8],
-    is_newest: bool,
+    (is_newest, lease): (bool, Option<Lease<'_>>),
     first: &mut Option<PlainGet<'a>>,
     output: &mut Output,
 ) -> (usize, usize, NextInput) {
@@ -162,6 +169,12 @@ fn look_up<'a>(
         }
         NextInput::Other
     });
+
+    if let Some(lease) = lease
+        && !store.covers_gets(lease, Database::ZERO, &keys.iter().map(Key::as_bytes).collect::<ArrayVec<_, CHUNK>>())
+    {
+        return (0, 0, NextInput::Late);
+    }
 
     let principal = chunk_principal.as_deref().unwrap_or(&client.anyone);
     if !keys.is_empty() && !answer_keys(turn, principal, &keys, output) {

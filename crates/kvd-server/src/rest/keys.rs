@@ -226,12 +226,33 @@ pub(super) async fn execute(
     command: CommandRef<'_>,
     builder: &ResponseBuilder,
 ) -> Answer {
+    if cx.reads == Reads::Lease && store.is_follower() && store.partition().is_none() && cx.transaction.is_none() {
+        return Box::pin(read_on_follower(store, cx, command, builder)).await;
+    }
     let mut executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
 
     // An open transaction reads the revision that was confirmed when it began. Only a token can have become stale since then.
     if cx.transaction.is_some() && matches!(cx.principal, Principal::Anyone) {
         executed.receipt.reads = Reads::Local(Revision(0));
     }
+    respond(store, command, executed, builder).await
+}
+
+/// Serves a `lease` read on a follower, after a read index unless the lease covers its keys. Fails if it needs the leader.
+async fn read_on_follower(
+    store: &Store,
+    cx: &Context<'_>,
+    command: CommandRef<'_>,
+    builder: &ResponseBuilder,
+) -> Answer {
+    let access = Access::Commands(slice::from_ref(&command));
+    let is_current = access.is_key_read() && (store.is_read_leased(&access) || store.wait_read_index().await?);
+    if !is_current {
+        return Err(Problem::no_leader());
+    }
+
+    let cx = Context { reads: Reads::Local(Revision(0)), ..*cx };
+    let executed = store.execute(&cx, command).await.map_err(|error| problem(error, &command, builder))?;
     respond(store, command, executed, builder).await
 }
 
@@ -315,7 +336,16 @@ pub(super) fn store_context(store: &Store, command: &Command<'_>, reply: Option<
 
     // Report a TTL that was just set exactly as given, without subtracting the time since the write.
     let reads_clock = !shows_no_expiry && !store.uses_ttl(&Access::Commands(slice::from_ref(command)));
-    StoreContext { epoch: store.epoch(), now: if reads_clock { store.now() } else { store.command_time() } }
+    let mut now = if reads_clock { store.now() } else { store.command_time() };
+
+    // A follower's time for TTLs can be ahead of the leader's, and must not hide a field. No lease covers such a field.
+    if let Some(Reply::Got { entry: Some(Entry { collection: Some(collection), .. }), .. }) = reply
+        && store.is_follower()
+        && collection.fields_expired_by(now.wall_ms()) > 0
+    {
+        now = store.command_time();
+    }
+    StoreContext { epoch: store.epoch(), now }
 }
 
 fn encode(

@@ -175,6 +175,10 @@ async fn route_on_follower(
     match service.identify(head, client) {
         Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
         Ok(_) if is_late => return Err(Problem::no_leader()),
+        // The keys are not known yet, so `keys::execute` checks whether the lease covers them.
+        Ok(_) if reads == Some(Reads::Lease) && reads::is_member_independent(head) && has_lease(store) => {
+            return Ok(HERE);
+        }
         // Every member has the same commits, so a watch that is served here survives a change of leader.
         Ok(_) if reads::is_member_independent(head) || head.is_watch() => match store.wait_read_index().await {
             Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
@@ -212,6 +216,13 @@ async fn route_on_follower(
         Err(_) if head.is_leader_optional() => Ok(HERE),
         Err(_) => Err(Problem::no_leader()),
     }
+}
+
+/// Returns whether this follower holds a lease. Otherwise the read is counted as one without a lease.
+fn has_lease(store: &Store) -> bool {
+    let has_lease = store.lease(Reads::Lease).is_some();
+    store.count_lease_reads((!has_lease).into(), false);
+    has_lease
 }
 
 /// Proxies a request to the leader, using the connection `upstream` if there is one. `body` is `None` if it was

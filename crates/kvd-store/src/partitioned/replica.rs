@@ -139,6 +139,7 @@ impl Replica {
             return false;
         }
 
+        let _pause = member.cluster().pause_leases().await;
         let _opening = self.opening.write().await;
         // A stopping node transfers leadership even if transactions are still open.
         if timeout(wait_timeout, transactions.wait_until_none_open()).await.is_err() && to.is_some() {

@@ -28,7 +28,7 @@ pub struct Replicated {
     pub local: Local,
     pub member: Arc<Member>,
     /// This thread's queue for read confirmations.
-    reads: kvd_cluster::Reads,
+    pub(crate) reads: kvd_cluster::Reads,
     shared_confirmation: Option<Rc<dyn SharedConfirmation>>,
 }
 
@@ -115,7 +115,7 @@ impl Replicated {
     pub(crate) async fn confirm_in_group(&self, receipt: Receipt) -> Result<(), StoreError> {
         let confirmed = match receipt.reads {
             Reads::Linearizable => self.reads.confirm().await,
-            Reads::Lease => self.reads.has_lease().await,
+            Reads::Lease => self.reads.confirm_by_lease().await,
             Reads::Local(_) => return Ok(()),
         };
         // If leadership was lost and regained, another leader may have changed the data in between.

@@ -101,6 +101,7 @@ impl Member {
 
     /// Transfers the leadership to member `to`, or to any member. Returns once this member is no longer the leader.
     pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<(), ClusterError> {
+        let _pause = self.cluster().pause_leases().await;
         let mut hold = self.hold();
         hold.drain_or_refuse(DRAIN_TIMEOUT).await;
 

@@ -12,10 +12,12 @@
 //! | `transactions` | Open transactions, and procedures such as scripts |
 //! | `bulk` | Listing, watching, exporting, importing and deleting many keys |
 //! | `access_mode` | Making the store read-only |
+//! | `leases` | Reading under a lease |
 //! | `routing` | Routing and forwarding requests, and serving other nodes |
 
 mod access_mode;
 pub(crate) mod bulk;
+mod leases;
 pub(crate) mod routing;
 mod transactions;
 
@@ -281,7 +283,11 @@ impl Store {
     /// Returns the current time, for responses that include expiry times.
     #[inline]
     pub fn now(&self) -> Now {
-        self.local().storage.now()
+        let now = self.local().storage.now();
+        match self.replicated() {
+            Some(group) if self.is_follower() => group.member.cluster().time_for_ttls(now),
+            _ => now,
+        }
     }
 
     /// Returns the reply to TIME. On a standalone server, no stream ID that is generated later precedes it.

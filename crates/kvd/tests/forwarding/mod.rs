@@ -2,6 +2,7 @@
 
 mod blocking;
 mod changes;
+mod leases;
 mod loading;
 mod reads;
 mod reuse;

@@ -7,7 +7,7 @@ use crate::resp::deployments::eventually;
 
 /// Runs `kvd token` on a member, and returns its standard output.
 #[track_caller]
-fn token(member: &Server, args: &[&str]) -> String {
+pub(crate) fn token(member: &Server, args: &[&str]) -> String {
     let output = member
         .launch()
         .command("kvd")

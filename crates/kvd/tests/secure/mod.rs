@@ -3,7 +3,7 @@
 mod audit;
 mod authorization;
 mod certificates;
-mod clusters;
+pub(crate) mod clusters;
 mod databases;
 pub(crate) mod guarded;
 mod key_isolation;

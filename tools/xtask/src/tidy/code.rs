@@ -95,6 +95,8 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-server/src/worker.rs", "times out in-flight requests at shutdown"),
     ("crates/kvd-server/src/peer.rs", "times out the idle connections of other members at shutdown"),
     ("crates/kvd-store/src/replicated/leader_pool.rs", "times out idle connections"),
+    ("crates/kvd-cluster/src/leases/promises.rs", "waits until a lease has ended"),
+    ("crates/kvd-cluster/src/reads/lease.rs", "paces the renewals of a lease"),
     ("crates/kvd-store/src/backend/nodes.rs", "paces the transfers away from a poorly connected node"),
 ];
 

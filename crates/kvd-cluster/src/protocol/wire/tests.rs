@@ -76,6 +76,15 @@ fn probes_and_relays_keep_their_bytes() {
 }
 
 #[test]
+fn leases_keep_their_bytes() {
+    let grant = LeaseGrant { last_index: 1, clock_ms: 2, limit_ms: 3, readers_ms: 4 };
+
+    check([(PeerRequest::Lease(TermReport { member: 5, term: 4 }), "820e 81 820504")]);
+    check([(PeerRequest::Promise(4), "8210 81 04")]);
+    check([(ResponseBody::Lease(grant), "820f 81 8401020304")]);
+}
+
+#[test]
 fn large_values_are_sent_without_a_copy() {
     let value = bytes::Bytes::from(vec![7; 1 << 20]);
     let entry = || {

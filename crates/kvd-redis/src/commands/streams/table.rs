@@ -41,15 +41,15 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
         "key" "Describes a stream's consumer groups." Operation(info::groups);
     "xinfo|stream" -3 [READ USES_CLOCK] SECOND Stream "5.0.0" "O(M log N) for M returned items"
         "key [FULL [COUNT count]]" "Describes a stream." Operation(info::stream);
-    "xlen" 2 [READ FAST USES_CLOCK] ONE Stream "5.0.0" "O(1)"
+    "xlen" 2 [READ FAST] ONE Stream "5.0.0" "O(1)"
         "key" "Counts a stream's entries." Operation(ranges::xlen);
     "xpending" -3 [READ USES_CLOCK] ONE Stream "5.0.0" "O(M log N) for M visited entries or consumers"
         "key group [[IDLE min-idle-time] start end count [consumer]]" "Summarizes or lists a group's pending entries."
         Operation(pending::xpending);
-    "xrange" -4 [READ USES_CLOCK] ONE Stream "5.0.0" "O(log N + M) for M returned entries"
+    "xrange" -4 [READ] ONE Stream "5.0.0" "O(log N + M) for M returned entries"
         "key start end [COUNT count]" "Returns the entries in an interval of IDs."
         Operation(|call| ranges::read(call, Forward));
-    "xread" -4 [READ BLOCKING MOVABLE_KEYS USES_CLOCK] (NONE.found_by(|arguments| reads::key_positions(arguments, false)))
+    "xread" -4 [READ BLOCKING MOVABLE_KEYS] (NONE.found_by(|arguments| reads::key_positions(arguments, false)))
         Stream "5.0.0"
         "O(log N + M) for M returned entries"
         "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"
@@ -59,7 +59,7 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
         "O(M log N) for M entries"
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"
         "Delivers new or pending entries to a consumer, and can wait for new entries." Blocking(reads::xreadgroup, BlockOption);
-    "xrevrange" -4 [READ USES_CLOCK] ONE Stream "5.0.0" "O(log N + M) for M returned entries"
+    "xrevrange" -4 [READ] ONE Stream "5.0.0" "O(log N + M) for M returned entries"
         "key end start [COUNT count]" "Returns the entries in an interval of IDs, newest first."
         Operation(|call| ranges::read(call, Backward));
     "xsetid" -3 [WRITE DENYOOM FAST] ONE Stream "5.0.0" "O(log N)"

@@ -19,6 +19,11 @@ pub(super) fn should_forward_read(session: &Session<'_>, buffers: &IoBuffers) ->
         return false;
     }
 
+    // Under a lease, the read needs no round trip. Each read of the pipeline would also search the rest of it again.
+    if session.store.is_some_and(|store| store.lease(session.receipt.reads).is_some()) {
+        return false;
+    }
+
     let spec = buffers.requests.iter().next().and_then(|request| kvd_redis::find(&request).ok());
     spec.is_some_and(reads_keys) && has_request_for_leader(session, &buffers.input)
 }

@@ -140,7 +140,9 @@ pub(super) fn take_back(session: &mut Session<'_>, state: Option<ConnectionState
     }
 
     // The client may have written through the leader, so it must not read older data here.
-    session.receipt.reads = Reads::Linearizable;
+    if session.receipt.reads.is_local() {
+        session.receipt.reads = Reads::Linearizable;
+    }
     session.receipt.position = Position::NONE;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::io;
 use kvd_redis::{Credentials, ReplyMode};
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Requests;
+use kvd_rest::reads::Reads;
 use kvd_store::WatchedKey;
 use kvd_types::Database;
 use minicbor::bytes::ByteVec;
@@ -51,6 +52,9 @@ pub(crate) struct ConnectionState {
     /// `Some(true)` if CLIENT NO-TOUCH is on. Otherwise it is absent.
     #[n(10)]
     is_no_touch: Option<bool>,
+    /// Whether reads use a lease, or are linearizable. It is absent if they are `local`.
+    #[n(11)]
+    uses_lease: Option<bool>,
 }
 
 /// The state of WATCH and MULTI. A revision means the same on all members.
@@ -146,6 +150,9 @@ impl ConnectionState {
             skips_reply: session.replies.mode == ReplyMode::Skip,
             transaction: session.is_in_transaction().then(|| Transaction::of(session)),
             is_no_touch: session.is_no_touch.then_some(true),
+            uses_lease: Some(session.receipt.reads)
+                .filter(|reads| !reads.is_local())
+                .map(|reads| reads == Reads::Lease),
         }
     }
 
@@ -190,6 +197,12 @@ impl ConnectionState {
         drop(info);
 
         session.end_transaction();
+        let reads = self.uses_lease.map(|uses_lease| if uses_lease { Reads::Lease } else { Reads::Linearizable });
+        if let Some(reads) = reads.filter(|reads| *reads != session.receipt.reads) {
+            session.receipt.reads = reads;
+            session.refresh_store();
+        }
+
         self.transaction.map_or(Ok(()), |transaction| transaction.restore(session))
     }
 }

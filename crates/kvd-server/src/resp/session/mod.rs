@@ -90,7 +90,7 @@ pub(crate) struct Session<'s> {
     /// The buffered responses that must pass the store's barrier, if any.
     waiting: Option<Waiting>,
     /// Whether a response must wait until a quorum confirms this member's leadership, unless it concerns only the connection.
-    confirms: bool,
+    pub(crate) confirms: bool,
     /// Whether this member is a follower, which must proxy requests that need the leader.
     pub(crate) is_follower: bool,
     /// Whether the leader has a session for this connection too. Every change of a setting must then run there, so that the two
@@ -103,7 +103,7 @@ pub(crate) struct Session<'s> {
     pub(crate) has_read_index: bool,
     /// The scope with which the next job starts. It is `Long` if a first attempt at that job has already proved too long.
     pub(crate) job_scope: Cell<Scope>,
-    /// Whether reads in a cluster use a level weaker than linearizable. The first request that is not a read ends that.
+    /// Whether reads in a cluster are `local`. The first request that is not a read ends that.
     pub(crate) is_relaxed: bool,
     /// The state for push messages. `None` unless the client subscribes, tracks keys or runs MONITOR.
     pub(crate) listener: Option<Box<Listener<'s>>>,
@@ -341,7 +341,7 @@ impl<'s> Session<'s> {
             let reads = self.receipt.reads;
             self.receipt = Receipt { position: self.receipt.position, ..store.receipt(reads) };
             self.is_follower = self.receipt.leadership.is_none() || store.is_follower();
-            self.is_relaxed = reads != Reads::Linearizable;
+            self.is_relaxed = reads.is_local();
             self.confirms = !self.is_follower && !reads.is_local();
             self.should_close |=
                 self.watched.is_unconfirmed() && self.watched.unconfirmed_in != self.receipt.leadership;

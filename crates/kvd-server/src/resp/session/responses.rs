@@ -9,7 +9,6 @@
 use kvd_engine::Position;
 use kvd_redis::{CommandSpec, Flags};
 use kvd_resp::error::is_unknown_outcome;
-use kvd_rest::reads::Reads;
 
 use super::Session;
 
@@ -141,7 +140,7 @@ impl Session<'_> {
         // The barrier asks a quorum only if it has no commit to wait for.
         let confirms_watch = self.watched.is_unconfirmed()
             && self.waiting.is_some()
-            && self.receipt.reads == Reads::Linearizable
+            && !self.receipt.reads.is_local()
             && self.store.is_some_and(|store| store.is_visible(self.receipt.position));
 
         let mut is_reached = true;
