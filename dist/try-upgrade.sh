@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Performs rolling upgrades under load. $1 is cargo's target directory.
 #
-#   release: from the last release to this version, without and with partitions. The members are RTT_MS apart, 10 by default.
+#   release: from the last release to this version, without partitions, with them, and with read leases. The members are
+#            RTT_MS apart, 10 by default.
 #   next:    from this version to a simulated next version, whose members write a new kind of log entry once all can read it.
 #
 # ONLY selects one of the two. These variables name existing builds, which are then not built again: OLDER is the directory of the
@@ -23,6 +24,7 @@ if [[ $only != next ]]; then
     older=${OLDER:-$(bash dist/build-commit.sh "$target")}
     upgrade --from "$older" --to "$current" --rtt-ms "${RTT_MS:-10}"
     upgrade --from "$older" --to "$current" --rtt-ms "${RTT_MS:-10}" --partitions 4
+    upgrade --from "$older" --to "$current" --rtt-ms "${RTT_MS:-10}" --reads lease
 fi
 
 if [[ $only != release ]]; then

@@ -95,7 +95,7 @@ bench_trial_programs := has-ip has-nft has-vde_switch has-wirefilter has-etcd
 # $(call bench_trial,PART) is the command that runs a part of kvd-trials. TRIALS names a prebuilt program.
 bench_trial = $(if $(filter file,$(origin TRIALS)),$(CARGO) run --release --locked -p kvd-trials --,$(TRIALS)) $1 --bin-dir $(RELEASE_BIN)
 
-bench_cluster_names := figures outages pools round-trips cpu
+bench_cluster_names := figures outages pools round-trips leases cpu
 bench_cluster_parts = $(or $(bench_parts),$(bench_cluster_names))
 # $(call bench_cluster,PART,OPTIONS) runs a part if it is selected. The parts have different options, so ARGS needs ONLY.
 bench_cluster = $(if $(filter $1,$(bench_cluster_parts)),$(call bench_trial,$1) $(bench_rounds) $2 $(ARGS))
@@ -103,12 +103,13 @@ bench_cluster_baseline = $(addprefix --baseline=,$(BASELINE))
 bench_cluster_output = $(if $(ROUNDS)$(ARGS),,--out bench/results/cluster.json)
 bench_cluster_valkey = $(if $(filter cpu,$(bench_cluster_parts)),VALKEY_SERVER=$(call program,valkey-server))
 
-bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with etcd (ONLY=figures,outages,round-trips), Valkey (ONLY=cpu) and BASELINE (also ONLY=pools); takes 42 minutes
+bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a cluster with etcd (ONLY=figures,outages,round-trips,leases), Valkey (ONLY=cpu) and BASELINE (also ONLY=pools); takes 52 minutes
 	$(if $(filter-out $(bench_cluster_names),$(bench_parts)),$(error expected ONLY to name some of "$(bench_cluster_names)", found "$(ONLY)"))
 	$(call bench_cluster,figures)
 	$(call bench_cluster,outages)
 	$(call bench_cluster,pools,$(bench_cluster_baseline))
 	$(call bench_cluster,round-trips,$(bench_cluster_baseline) $(bench_cluster_output))
+	$(call bench_cluster,leases,$(bench_cluster_output))
 	$(bench_cluster_valkey) $(call bench_cluster,cpu,$(bench_cluster_baseline) $(bench_cluster_output))
 
 # kvd-trials runs these parts of bench-partitions. `costs` is all of bench/partitions.py, and any other name is a part of it.

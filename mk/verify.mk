@@ -60,6 +60,7 @@ RUNS ?= 1
 JOBS ?= 1
 SEED ?= 1
 PARTITIONS ?= none 4
+READS ?= linearizable $(if $(PLANT),,lease)
 RTT_MS ?= $(if $(PLANT),0,10)
 SUMMARY ?= bench/results/cluster-faults.json
 TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
@@ -85,13 +86,20 @@ run-faults = xargs -r -L 1 -P $1 $(TRIALS) faults --bin-dir $(TESTED) --seconds 
 CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB)) $(addprefix --link-mbit=,$(LINK_MBIT)) \
 	$(addprefix --rtt-ms=,$(RTT_MS))
 
-# $(call partition-flags,COUNT) are the flags for one word of PARTITIONS. A run begins with the faults that most endanger batches in
-# flight. With partitions, `Lead` would transfer only the nodes' Raft group, whereas `Sigterm` transfers the leader's partitions.
-partition-flags = $(addprefix --partitions=,$(filter-out none,$1)) \
-	$(if $(FAULT)$(PLANT),,$(addprefix --begin-with=,SlowFollower $(if $(filter none,$1),Lead,Sigterm) CutOffLeader))
+# $(call opening-faults,MODE,COUNT) are the faults that most endanger batches in flight, and before them those that endanger
+# read leases. With partitions, `Lead` would transfer only the nodes' Raft group, whereas `Sigterm` transfers the leader's partitions.
+opening-faults = $(if $(filter lease,$1),UnequalDelays OldHolder OldLeader CutOneWay PauseMost Leave) \
+	SlowFollower $(if $(filter none,$2),Lead,Sigterm) CutOffLeader
+# $(call mode-flags,MODE,COUNT) are the flags for one word of READS and one word of PARTITIONS.
+mode-flags = --reads=$1 $(addprefix --partitions=,$(filter-out none,$2)) \
+	$(if $(FAULT)$(PLANT),,$(addprefix --begin-with=,$(call opening-faults,$1,$2)))
+# $(call partition-counts,MODE) are the partition counts of a read mode. The followers of partitions hold no leases, so `lease`
+# runs with partitions only on request.
+partition-counts = $(if $(and $(filter lease,$1),$(filter file,$(origin PARTITIONS))),none,$(PARTITIONS))
 
-cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of three fixed faults and SECONDS=60 of others, for each of PARTITIONS="none 4"; see docs/internals/testing.md
-	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(call partition-flags,$(count)))) } \
+cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of fixed faults and SECONDS=60 of others, for each of PARTITIONS="none 4", and with read leases; see docs/internals/testing.md
+	@{ $(foreach mode,$(READS),$(foreach count,$(call partition-counts,$(mode)),\
+		$(call fault-runs,$(RUNS),0,$(CLUSTER) $(call mode-flags,$(mode),$(count))))) } \
 		| $(call run-faults,$(JOBS))
 
 # The groups of runs in cluster-faults-all. Those of HEAVY_RUNS need the whole machine, so they ignore JOBS.
@@ -105,16 +113,20 @@ RUNS_rtt150 = $(call fault-runs,2,43,--rtt-ms=150) $(call fault-runs,1,45,--rtt-
 RUNS_partitions64 = $(call fault-runs,3,46,--partitions=64)
 RUNS_large = $(call fault-runs,2,49,--store-mb=1000 --link-mbit=1000) \
 	$(call fault-runs,1,51,--store-mb=1000 --link-mbit=1000 --partitions=4 --members=3)
-LIGHT_RUNS := plain partitions rtt40 rtt150
+RUNS_lease = $(call fault-runs,3,52,--rtt-ms=10 $(call mode-flags,lease,none)) \
+	$(call fault-runs,1,55,--rtt-ms=10 --members=5 $(call mode-flags,lease,none)) \
+	$(call fault-runs,1,56,--rtt-ms=40 --reads=lease) $(call fault-runs,2,57,--reads=lease) \
+	$(call fault-runs,1,59,--rtt-ms=10 --partitions=4 --reads=lease)
+LIGHT_RUNS := plain partitions lease rtt40 rtt150
 HEAVY_RUNS := partitions64 large
 chosen-runs = { $(foreach group,$(filter $(or $(ONLY),%),$1),$(RUNS_$(group))) true; }
 
-cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or ONLY=plain, partitions, rtt40, rtt150, partitions64 or large; takes an hour and 16 GiB
+cluster-faults-all: trial-builds ## Run all 60 fault runs, JOBS=1 at a time, or ONLY=plain, partitions, lease, rtt40, rtt150, partitions64 or large; takes 90 minutes and 16 GiB
 	$(if $(filter-out $(LIGHT_RUNS) $(HEAVY_RUNS),$(ONLY)),$(error expected ONLY to name some of "$(LIGHT_RUNS) $(HEAVY_RUNS)", found "$(ONLY)"))
 	@$(call chosen-runs,$(LIGHT_RUNS)) | $(call run-faults,$(JOBS)); light=$$?; \
 		$(call chosen-runs,$(HEAVY_RUNS)) | $(call run-faults,1) && exit $$light
 
-cluster-upgrade: has-ip has-tc has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, and to a simulated next one
+cluster-upgrade: has-ip has-tc has-nft has-vde_switch has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions and with read leases, and to a simulated next one
 	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
 		RTT_MS='$(RTT_MS)' bash dist/try-upgrade.sh $(TARGET_DIR)
 

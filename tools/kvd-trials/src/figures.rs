@@ -11,7 +11,7 @@ use crate::group::Group;
 use crate::lab::Lab;
 use crate::load::{self, Load, Work};
 use crate::rounds::{alternate, format_ratio, median, ratios};
-use crate::systems::{Setup, System};
+use crate::systems::{ReadMode, Setup, System};
 use crate::time::pass;
 
 #[derive(clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// The CPU limit of each member, in percent of a core
     #[arg(long, default_value_t = 33)]
     percent: u32,
-    /// Measure only the throughput of the workloads whose names contain this text
+    /// Measure only the throughput of the workloads whose names contain this text, or only the `failovers`
     #[arg(long)]
     only: Option<String>,
 }
@@ -42,6 +42,9 @@ pub(crate) const MEMBERS: usize = 3;
 const KEYS: u64 = 10_000;
 
 pub(crate) const VALUE_BYTES: usize = 100;
+
+/// The rate of the reads that keep the members' leases in use during a failover.
+const HOLDER_READS_PER_S: u32 = 30;
 
 /// Starts a cluster of each system from its directory of binaries, on its own machines, and sets `keys` keys in it.
 pub(crate) fn start_clusters(lab: &mut Lab, clusters: &[(System, &Path)], keys: u64) -> anyhow::Result<Vec<Group>> {
@@ -68,6 +71,9 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let clusters = [System::Etcd, System::Kvd].map(|system| (system, options.bin_dir.as_path()));
     let groups = start_clusters(&mut lab, &clusters, KEYS)?;
     let [etcd, kvd] = &groups[..] else { unreachable!("there are two") };
+    if options.only.as_deref() == Some("failovers") {
+        return compare_failovers(&mut lab, etcd, kvd, options);
+    }
 
     let works = [
         ("writes, 1 client", Work::Write, 1, 1.0),
@@ -111,11 +117,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         all_members / one_member
     );
 
-    anstream::println!("\n| write outage | median | p99 |\n|---|---|---|");
-    for group in [etcd, kvd] {
-        failovers(group, options.failovers, false);
-    }
-    failovers(kvd, options.failovers, true);
+    compare_failovers(&mut lab, etcd, kvd, options)?;
 
     let phases = kvd.committing(System::Kvd, Work::Write, || writes_during_follower_outage(kvd))?;
     anstream::println!("\n| kvd writes, 16 clients | per second | p99 | p99.9 | longest |\n|---|---|---|---|---|");
@@ -146,6 +148,38 @@ fn addresses_except(group: &Group, member: usize) -> Vec<Ipv4Addr> {
     group.except(&[member]).into_iter().map(|at| group.name(at)).collect()
 }
 
+/// Prints the write outages of etcd and kvd, and of another kvd cluster whose members hold read leases.
+fn compare_failovers(lab: &mut Lab, etcd: &Group, kvd: &Group, options: &Options) -> anyhow::Result<()> {
+    let setup = Setup { reads: ReadMode::Lease, ..Setup::of(&options.bin_dir) };
+    let leased = Group { lab: lab.split_off(MEMBERS), system: System::Kvd, setup };
+    start_and_fill(&leased, KEYS)?;
+
+    anstream::println!("\n| write outage | median | p99 |\n|---|---|---|");
+    for group in [etcd, kvd, &leased] {
+        failovers(group, options.failovers, false);
+    }
+    for group in [kvd, &leased] {
+        failovers(group, options.failovers, true);
+    }
+    Ok(())
+}
+
+/// Runs `observe`. In the mode `lease`, every member holds a lease when it starts, and keeps receiving reads.
+fn with_holders<T>(group: &Group, observe: impl FnOnce() -> T) -> T {
+    if !group.has_leases() {
+        return observe();
+    }
+    group.acquire_leases().expect("the members acquire leases");
+
+    let keys = Vec::from_iter(0..KEYS);
+    let readers = load::spread(group.system, &group.addresses(), MEMBERS, &keys);
+    let rate = Some(HOLDER_READS_PER_S);
+    // The reads at the stopped leader fail.
+    let (_, observed) =
+        load::during(|ended| load::run(group.system, &readers, Work::Read, VALUE_BYTES, rate, ended), observe);
+    observed
+}
+
 /// Measures how long writes are unavailable after the leader is killed or shut down gracefully.
 fn failovers(group: &Group, count: usize, is_planned: bool) {
     let mut gaps: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
@@ -163,7 +197,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
             pass(Duration::from_secs(5).saturating_sub(start.elapsed()));
         };
         let keys = ["answers".to_owned()];
-        let (answers, ()) = load::during(|ended| load::answers(group.system, &others, &keys, ended), stop_leader);
+        let write = || load::during(|ended| load::answers(group.system, &others, &keys, ended), stop_leader);
+        let (answers, ()) = with_holders(group, write);
         let mut response_times = answers.concat();
 
         // The outage is the longest gap between responses to any client.
@@ -174,13 +209,14 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
         group.settle().expect("the members come back");
     }
 
-    let name = match (group.system, is_planned) {
-        (System::Kvd, true) => "kvd, leader stopped gracefully",
-        (System::Kvd, false) => "kvd, leader killed",
-        _ => "etcd, leader killed",
+    let name = match group.system {
+        System::Kvd if group.has_leases() => "kvd with read leases",
+        System::Kvd => "kvd",
+        _ => "etcd",
     };
+    let event = if is_planned { "leader stopped gracefully" } else { "leader killed" };
     let seconds = |quantile| gaps.value_at_quantile(quantile) as f64 / 1_000.0;
-    anstream::println!("| {name}, {count} times | {:.2} s | {:.2} s |", seconds(0.5), seconds(0.99));
+    anstream::println!("| {name}, {event}, {count} times | {:.2} s | {:.2} s |", seconds(0.5), seconds(0.99));
 }
 
 /// Measures writes with all members up, and then while a follower is down, restarts, and rejoins from a snapshot.

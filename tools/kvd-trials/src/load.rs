@@ -50,7 +50,7 @@ pub(crate) enum Protocol {
 /// The number of keys in a multi-key request.
 pub(crate) const MANY: usize = 10;
 
-const REQUESTS_PER_WRITE: u32 = 20;
+pub(crate) const REQUESTS_PER_WRITE: u32 = 20;
 
 const MISSING: &str = "a key that was set is missing";
 

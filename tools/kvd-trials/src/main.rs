@@ -1,7 +1,8 @@
 //! `kvd-trials` runs clusters on simulated machines, each with its own network, processes and files. `faults` injects faults
 //! under load and checks the results, `figures` and `outages` compare a cluster with etcd, `pools` measures the cost of
-//! connections to followers, `round-trips` measures latency between distant members, `cpu` measures the cost of replication, `partitions`
-//! measures how a partitioned store scales, and `upgrade` performs a rolling upgrade under load.
+//! connections to followers, `round-trips` measures latency between distant members, `leases` compares the read modes there,
+//! `cpu` measures the cost of replication, `partitions` measures how a partitioned store scales, and `upgrade` performs a rolling
+//! upgrade under load.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -12,7 +13,7 @@
 //! | `trial`, `round` | a run, and one of its rounds: a fault under load, then the checks |
 //! | `faults` | injecting and repairing each fault |
 //! | `clients` | the load during a round, and the checks of its responses |
-//! | `overlap` | counting the batches that are in flight together |
+//! | `metrics`, `overlap`, `leases` | counting the batches that are in flight together, and the reads under a lease |
 //! | `preload`, `contents` | the data that every member must hold |
 //! | `settle` | waiting for full redundancy, and testing it |
 //! | `load`, `usage` | benchmark clients, and measuring CPU, memory and disk usage |
@@ -28,9 +29,11 @@ mod faults;
 mod figures;
 mod group;
 mod lab;
+mod leases;
 mod links;
 mod load;
 mod logs;
+mod metrics;
 mod nodes;
 mod outages;
 mod overlap;
@@ -77,6 +80,8 @@ enum Command {
     Pools(pools::Options),
     /// Measure the latency of operations in round trips between distant members
     RoundTrips(round_trips::Options),
+    /// Measure read-mostly workloads with read leases, compared with the other read modes and etcd
+    Leases(round_trips::read_mostly::Options),
     /// Measure the CPU time of requests on loopback, compared with Valkey with two replicas
     Cpu(cpu::Options),
     /// Measure how a partitioned store scales with the number of nodes
@@ -123,6 +128,7 @@ fn main() -> ExitCode {
         Command::Outages(options) => outages::run(network, &options),
         Command::Pools(options) => pools::run(network, &options),
         Command::RoundTrips(options) => round_trips::run(network, &options),
+        Command::Leases(options) => round_trips::read_mostly::run(network, &options),
         Command::Cpu(options) => cpu::run(&options),
         Command::Partitions(options) => scaling::run(network, &options),
         Command::Upgrade(options) => upgrade::run(network, &options),

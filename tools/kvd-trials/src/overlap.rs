@@ -1,15 +1,10 @@
 //! Counts the batches that the members propose, and those among them that overlap an earlier batch in flight.
-//!
-//! The members' counters restart with their processes, so they are polled throughout a round. The batches between a member's
-//! last poll and its exit are not counted.
 
-use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io;
+use std::net::Ipv4Addr;
 use std::ops::AddAssign;
-use std::time::Duration;
 
-use crate::clients::RoundContext;
-use crate::time::pass;
+use crate::metrics::Metrics;
 
 const ALL_METRIC: &str = "kvd_raft_commit_duration_seconds_count";
 
@@ -17,11 +12,6 @@ const OVERLAPPING_METRIC: &str = "kvd_raft_overlapping_batches_total";
 
 /// The smallest share of the batches that must overlap in a run with a delay.
 const PERCENT_MIN: u64 = 5;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The time after which a poll of a paused or isolated member is abandoned.
-const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The numbers of batches that members have proposed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,24 +23,16 @@ pub(crate) struct Batches {
 impl Batches {
     /// Returns a member's counters.
     pub(crate) fn of_member(member: Ipv4Addr) -> io::Result<Batches> {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((member, 7480)), POLL_TIMEOUT)?;
-        stream.set_read_timeout(Some(POLL_TIMEOUT))?;
-        stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {member}\r\nConnection: close\r\n\r\n").as_bytes())?;
-
-        let response = io::read_to_string(stream)?;
-        if !response.starts_with("HTTP/1.1 200") {
-            return Err(io::Error::other(format!("expected metrics, found {:?}", response.lines().next())));
-        }
-        Batches::parse(&response).ok_or_else(|| io::Error::other(format!("expected {OVERLAPPING_METRIC} in /metrics")))
+        let metrics = Metrics::of_member(member)?;
+        Batches::parse(&metrics).ok_or_else(|| io::Error::other(format!("expected {OVERLAPPING_METRIC} in /metrics")))
     }
 
-    fn parse(metrics: &str) -> Option<Batches> {
-        let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        Some(Batches { all: value(ALL_METRIC).unwrap_or(0), overlapping: value(OVERLAPPING_METRIC)? })
+    pub(crate) fn parse(metrics: &Metrics) -> Option<Batches> {
+        Some(Batches { all: metrics.value(ALL_METRIC).unwrap_or(0), overlapping: metrics.value(OVERLAPPING_METRIC)? })
     }
 
     /// Returns the increase since an earlier reading of the same member, which may have restarted meanwhile.
-    fn since(self, earlier: Batches) -> Batches {
+    pub(crate) fn since(self, earlier: Batches) -> Batches {
         match (self.all.checked_sub(earlier.all), self.overlapping.checked_sub(earlier.overlapping)) {
             (Some(all), Some(overlapping)) => Batches { all, overlapping },
             _ => self,
@@ -82,22 +64,6 @@ impl AddAssign for Batches {
     }
 }
 
-/// Counts a member's batches until the round is over.
-pub(crate) fn count(context: &RoundContext, member: Ipv4Addr) -> Batches {
-    let mut total = Batches::default();
-    let mut previous = None;
-
-    while !context.is_over() {
-        // A member does not respond while it is down or paused.
-        if let Ok(current) = Batches::of_member(member) {
-            total += current.since(previous.unwrap_or(current));
-            previous = Some(current);
-        }
-        pass(POLL_INTERVAL);
-    }
-    total
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,8 +73,8 @@ mod tests {
         let partial = format!("{ALL_METRIC} 40\n");
         let complete = format!("{partial}# TYPE {OVERLAPPING_METRIC} counter\n{OVERLAPPING_METRIC} 30\n");
 
-        assert_eq!(Batches::parse(&partial), None);
-        assert_eq!(Batches::parse(&complete), Some(Batches { all: 40, overlapping: 30 }));
+        assert_eq!(Batches::parse(&Metrics(partial)), None);
+        assert_eq!(Batches::parse(&Metrics(complete)), Some(Batches { all: 40, overlapping: 30 }));
     }
 
     #[test]

@@ -13,12 +13,12 @@ use kvd_testkit::history::{Record, linearizable, merge, serializable};
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
     CLOCK_TICK, RESPONSE_MAX, RoundContext, Threads, across, batching, conditions, expiry, functions, jobs, join,
-    locks, registers, scripts, transactions, writes,
+    locks, read_mostly, registers, scripts, transactions, writes,
 };
 use crate::group::Group;
-use crate::overlap::{self, Batches};
+use crate::metrics::{self, Counters};
 use crate::settle::SETTLE;
-use crate::systems::System;
+use crate::systems::{ReadMode, System};
 use crate::time::{pass, until};
 use crate::{contents, preload};
 
@@ -50,7 +50,9 @@ pub(crate) struct Outcome {
     /// Acknowledged requests across partitions.
     pub(crate) across: across::Tally,
     pub(crate) batching: Option<batching::Tally>,
-    pub(crate) batches: Batches,
+    /// The answered reads of the read-mostly clients.
+    pub(crate) checked_reads: usize,
+    pub(crate) counters: Counters,
     /// The longest time in which no write was acknowledged.
     pub(crate) longest_pause: Duration,
     /// The longest time that a write waited for its response.
@@ -84,8 +86,16 @@ impl std::fmt::Display for Outcome {
         if let Some(tally) = self.batching {
             write!(f, "{tally}, ")?;
         }
-        if let Some(percent) = self.batches.percent() {
-            write!(f, "{percent}% of {} batches overlapped, ", self.batches.all)?;
+        if self.checked_reads > 0 {
+            write!(f, "{} read-mostly gets, ", self.checked_reads)?;
+        }
+
+        let Counters { batches, lease_reads } = self.counters;
+        if let Some(percent) = batches.percent() {
+            write!(f, "{percent}% of {} batches overlapped, ", batches.all)?;
+        }
+        if let Some(percent) = lease_reads.percent() {
+            write!(f, "{percent}% of {} reads under a lease, ", lease_reads.all())?;
         }
         write!(
             f,
@@ -116,8 +126,10 @@ pub(crate) fn during(
         let across = context.partitions.map(|_| scope.spawn(move || across::ask(context, holds_all)));
         let library_client = is_kvd.then(|| scope.spawn(move || functions::ask(context)));
         let batching = is_kvd.then(|| scope.spawn(move || batching::ask(context)));
+        let has_local_reads = group.setup.reads != ReadMode::Linearizable;
+        let read_mostly = has_local_reads.then(|| scope.spawn(move || read_mostly::ask(context)));
         let polled = group.addresses().into_iter().filter(|_| is_kvd);
-        let batch_counters = Vec::from_iter(polled.map(|member| scope.spawn(move || overlap::count(context, member))));
+        let counters = Vec::from_iter(polled.map(|member| scope.spawn(move || metrics::count(context, member))));
 
         pass(Duration::from_millis(500));
         let injected = fault();
@@ -138,13 +150,16 @@ pub(crate) fn during(
         outcome.longest_pause = context.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
         let results: Vec<PartitionResults> = partition_clients.into_iter().map(PartitionClients::end).collect();
         let batching = join(Vec::from_iter(batching)).pop().transpose();
-        for batches in join(batch_counters) {
-            outcome.batches += batches;
+        let checked_reads = join(Vec::from_iter(read_mostly)).pop().transpose();
+        for counters in join(counters) {
+            outcome.counters += counters;
         }
         outcome.slowest = *context.slowest.lock().unwrap_or_else(PoisonError::into_inner);
         outcome.grants = results.iter().map(|results| results.locks.len()).sum();
         let across = join(Vec::from_iter(across)).pop().transpose();
         let library_versions = join(Vec::from_iter(library_client)).pop().transpose();
+        // A stale read matters more than a slow recovery, so it is reported first.
+        outcome.checked_reads = checked_reads?.unwrap_or_default();
         settled?;
 
         if is_kvd && outcome.slowest > RESPONSE_MAX {

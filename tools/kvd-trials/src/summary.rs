@@ -48,6 +48,9 @@ pub(crate) struct Run {
     pub(crate) members: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<u16>,
+    /// The read mode, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reads: Option<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) store_mb: u64,
     /// The measured round-trip time and bandwidth between members. Each is 0 unless the run configured a delay or a
@@ -74,6 +77,11 @@ pub(crate) struct Run {
     pub(crate) batches: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) overlapping_percent: Option<u64>,
+    /// The number of reads at the level `lease`, and the share of them that a lease covered.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) lease_reads: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) covered_percent: Option<u64>,
     /// The number of injections of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
     /// The violation that stopped the run, if any.

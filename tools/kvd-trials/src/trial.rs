@@ -17,11 +17,11 @@ use crate::faults::{Fault, Injection, LARGE_STORE_MB};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
-use crate::overlap::Batches;
+use crate::metrics::Counters;
 use crate::preload;
 use crate::round::{Outcome, during};
 use crate::summary::{self, Run};
-use crate::systems::{Setup, System};
+use crate::systems::{ReadMode, Setup, System};
 use crate::time::pass;
 
 /// The largest partition count for which the test uses five nodes by default and sends requests that lock all
@@ -48,6 +48,9 @@ pub(crate) struct Options {
     /// Split the store into this many partitions
     #[arg(long, value_parser = crate::partitions)]
     partitions: Option<Partitions>,
+    /// The members' read mode. With `lease` and no partitions, the run fails unless leases cover most reads
+    #[arg(long, value_enum, default_value_t)]
+    reads: ReadMode,
     /// Preload this many MB. From 256 on, the first two faults are FarBehind and Wipe, however long they take
     #[arg(long, default_value_t = 32)]
     store_mb: u32,
@@ -87,6 +90,7 @@ impl Options {
     fn name(&self, members: u8) -> String {
         let optional = [
             self.partitions.map(|partitions| format!("-{}partitions", partitions.count())),
+            self.reads.name().map(|name| format!("-{name}")),
             (self.store_mb >= LARGE_STORE_MB).then(|| format!("-{}MB", self.store_mb)),
             (self.rtt_ms > 0).then(|| format!("-{}ms", self.rtt_ms)),
         ];
@@ -98,6 +102,7 @@ impl Options {
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let is_kvd = options.system == System::Kvd;
     ensure!(options.partitions.is_none() || is_kvd, "only kvd has partitions");
+    ensure!(options.reads == ReadMode::Linearizable || is_kvd, "only kvd has read modes");
     if options.plant.is_some() {
         let kvd = options.bin_dir.join("kvd");
         let binary = fs::read(&kvd).with_context(|| format!("cannot read {}", kvd.display()))?;
@@ -116,6 +121,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let setup = Setup {
         plant: options.plant.clone(),
         partitions: options.partitions,
+        reads: options.reads,
         store_mb: if is_kvd { options.store_mb } else { 0 },
         ..Setup::of(&options.bin_dir)
     };
@@ -129,6 +135,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         planted: options.plant.clone(),
         members,
         partitions: options.partitions.map(|partitions| partitions.count()),
+        reads: options.reads.name().map(str::to_owned),
         store_mb: group.setup.store_mb.into(),
         commit: summary::commit(),
         seed: options.seed,
@@ -146,7 +153,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let opening_rounds = options.begin_with.len() as u64;
     let rounds_min = (opening_rounds + large_store_rounds).max(1);
     let mut timed_from = start;
-    let mut batches = Batches::default();
+    let mut counters = Counters::default();
     for fault in schedule.into_iter().cycle() {
         if run.flaw.is_some() || run.rounds >= rounds_min && timed_from.elapsed().as_secs() >= options.seconds {
             break;
@@ -162,7 +169,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         run.unknown += outcome.unknown;
         run.transfers += outcome.across.transfers;
         run.checked_sums += outcome.across.sums;
-        batches += outcome.batches;
+        counters += outcome.counters;
         *run.faults.entry(format!("{fault:?}")).or_default() += 1;
         run.flaw = checked.err().map(|why| format!("{fault:?}: {why}"));
         if run.rounds == opening_rounds {
@@ -171,15 +178,15 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     }
     run.seconds = start.elapsed().as_secs();
 
-    run.batches = batches.all;
-    run.overlapping_percent = batches.percent();
-    // A run with an injected bug must not mistake this failure for that bug.
-    let needs_overlap = options.rtt_ms > 0 && is_kvd && options.plant.is_none();
-    let missing_overlap = batches.expect_overlap().err().filter(|_| needs_overlap);
+    run.batches = counters.batches.all;
+    run.overlapping_percent = counters.batches.percent();
+    run.lease_reads = counters.lease_reads.all();
+    run.covered_percent = counters.lease_reads.percent();
+    let untested = expect_tested(&group, options, counters).err();
 
     let Run { rounds, acknowledged, flaw, .. } = run.clone();
     if let Some(file) = &options.summary {
-        summary::add(file, Run { flaw: run.flaw.or_else(|| missing_overlap.clone()), ..run })?;
+        summary::add(file, Run { flaw: run.flaw.or_else(|| untested.clone()), ..run })?;
     }
 
     match (flaw, &options.plant) {
@@ -187,11 +194,27 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         (Some(flaw), Some(bug)) if rounds == 0 => bail!("{name}: {bug} was not tested: {flaw}"),
         (Some(flaw), Some(bug)) => anstream::println!("{name}: found {bug}: {flaw}"),
         (None, Some(bug)) => bail!("{name}: {bug} was not found in {rounds} rounds"),
-        (None, None) if missing_overlap.is_some() => {}
+        (None, None) if untested.is_some() => {}
         (None, None) => anstream::println!("{name}: passed {rounds} rounds with {acknowledged} acknowledged writes"),
     }
     group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")?;
-    missing_overlap.map_or(Ok(()), |why| Err(anyhow!("{name}: every round passed, but {why}")))
+    untested.map_or(Ok(()), |why| Err(anyhow!("{name}: every round passed, but {why}")))
+}
+
+/// Fails unless a run has tested what its options are for: overlapping batches with a delay, and reads under a lease.
+fn expect_tested(group: &Group, options: &Options, counters: Counters) -> Result<(), String> {
+    // A run with an injected bug must not mistake such a failure for that bug.
+    if options.system != System::Kvd || options.plant.is_some() {
+        return Ok(());
+    }
+
+    if options.rtt_ms > 0 {
+        counters.batches.expect_overlap()?;
+    }
+    if group.has_leases() {
+        counters.lease_reads.expect_most_covered()?;
+    }
+    Ok(())
 }
 
 /// Prints each member's status and the end of the logs, and returns the error for a failed check.
@@ -217,7 +240,7 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
     let unmeasured = |error| format!("cannot measure the link: {error}");
     if options.rtt_ms > 0 {
         group.lab.delay_links(options.rtt_ms);
-        run.rtt_ms = group.lab.measure_rtt().map_err(unmeasured)?.as_millis() as u64;
+        run.rtt_ms = group.lab.measure_rtt(0, 1).map_err(unmeasured)?.as_millis() as u64;
     }
     group.system.begin(&group.lab, &group.setup)?;
 
@@ -225,6 +248,9 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
         group.settle()?;
         preload::write(group)?;
         group.settle()?;
+    }
+    if group.has_leases() {
+        group.probe_leases()?;
     }
 
     if let Some(mbit) = options.link_mbit {

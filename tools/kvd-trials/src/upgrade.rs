@@ -17,7 +17,7 @@ use crate::logs::Logs;
 use crate::overlap::Batches;
 use crate::round::during;
 use crate::settle::SETTLE;
-use crate::systems::{Setup, System};
+use crate::systems::{ReadMode, Setup, System};
 use crate::time::{pass, until};
 use crate::{preload, summary, trial};
 
@@ -41,6 +41,9 @@ pub(crate) struct Options {
     /// Split the store into this many partitions
     #[arg(long, value_parser = crate::partitions)]
     partitions: Option<Partitions>,
+    /// The members' read mode. With `lease` and no partitions, leases must cover most reads after the upgrade
+    #[arg(long, value_enum, default_value_t)]
+    reads: ReadMode,
     /// The round-trip time between members. Unless it is 0, batches must overlap after the upgrade
     #[arg(long, default_value_t = 0)]
     rtt_ms: u32,
@@ -59,12 +62,14 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     for _ in 0..MEMBERS {
         lab.add();
     }
-    let setup = Setup { partitions: options.partitions, store_mb: STORE_MB, ..Setup::of(&options.from) };
+    let setup =
+        Setup { partitions: options.partitions, reads: options.reads, store_mb: STORE_MB, ..Setup::of(&options.from) };
     let mut group = Group { lab, system: System::Kvd, setup };
 
     start_and_upgrade(&mut group, options).map_err(|flaw| trial::failure(&group, &flaw))?;
     let partitions = options.partitions.map_or("no".to_owned(), |partitions| partitions.count().to_string());
-    anstream::println!("passed: {partitions} partitions, at {}", summary::commit());
+    let reads = options.reads.name().map_or(String::new(), |name| format!(", {name} reads"));
+    anstream::println!("passed: {partitions} partitions{reads}, at {}", summary::commit());
     group.lab.logs.iter().try_for_each(Logs::remove).context("cannot remove the log directory")
 }
 
@@ -103,6 +108,10 @@ fn upgrade(group: &mut Group, options: &Options) -> Result<(), String> {
             )?;
             pass(MIXED);
         }
+
+        if group.has_leases() {
+            group.expect_covered_load()?;
+        }
         if options.rtt_ms > 0 { until(SETTLE, || expect_overlap(group)) } else { Ok(()) }
     });
     anstream::println!("{}: {outcome}", options.to.display());
@@ -110,6 +119,9 @@ fn upgrade(group: &mut Group, options: &Options) -> Result<(), String> {
 
     if let Some(text) = logs.filter(|text| !group.logs(text)) {
         return Err(format!("no member has logged {text:?}"));
+    }
+    if group.has_leases() {
+        group.probe_leases()?;
     }
     group.prove_redundancy(leader, &mut SmallRng::seed_from_u64(SEED))
 }

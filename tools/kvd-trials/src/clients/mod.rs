@@ -15,11 +15,12 @@
 //! | `hot_key` | INCR and GET of one key by many clients | linearizability |
 //! | `renewals` | short TTLs that are renewed just before they end | keys do not expire early and do not reappear |
 //! | `large_values` | sets and gets of up to 3 MB | linearizability, and intact values |
+//! | `read_mostly` | gets of rarely written keys at every member, unless reads are `linearizable` | linearizability |
 //! | `across` | cross-partition requests | atomicity and strict serializability |
 //!
 //! `writes` spreads its keys over all partitions, and `across` and `functions` over the active ones. Every other client
 //! stays in one active partition, which has its own history. A store without partitions counts as partition 0.
-//! `batching` runs `hot_key`, `renewals` and `large_values`, in the first active partition only.
+//! `batching` runs `hot_key`, `renewals` and `large_values`. They and `read_mostly` use only the first active partition.
 
 pub(crate) mod across;
 pub(crate) mod batching;
@@ -31,6 +32,7 @@ mod hot_key;
 pub(crate) mod jobs;
 mod large_values;
 pub(crate) mod locks;
+pub(crate) mod read_mostly;
 pub(crate) mod registers;
 mod renewals;
 pub(crate) mod scripts;

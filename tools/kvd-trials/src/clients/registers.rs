@@ -92,7 +92,7 @@ fn name(context: &RoundContext, partition: usize, key: u64) -> String {
     context.key(partition, &format!("r/{key}"))
 }
 
-fn get(client: &mut dyn Client, name: &str, key: u64) -> Result<KeyOperation, Failure> {
+pub(super) fn get(client: &mut dyn Client, name: &str, key: u64) -> Result<KeyOperation, Failure> {
     let version = |value: String| Version { value: value.parse().expect("nobody else writes there"), revision: None };
     Ok(KeyOperation { key, operation: Operation::Get { found: client.get(name)?.map(version), at_least: None } })
 }

@@ -1,5 +1,6 @@
 //! Measures the CPU time of a request on loopback, summed over three servers, beside an earlier kvd and Valkey with two
-//! replicas. All servers share one core, and the clients use another.
+//! replicas. A lone GET is also measured in each read mode, and on a standalone server. All servers share one core, and the
+//! clients use another.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -28,9 +29,10 @@ use self::report::{Cost, Row};
 use self::servers::{Servers, Shape};
 use crate::figures::VALUE_BYTES;
 use crate::group::expect_commits;
+use crate::leases::LeaseReads;
 use crate::load::{self, Target, Work};
 use crate::rounds::alternate;
-use crate::systems::System;
+use crate::systems::{ReadMode, System};
 use crate::time::pass;
 use crate::usage::CpuUsage;
 use crate::{results, summary};
@@ -71,6 +73,12 @@ pub(crate) struct Options {
 enum Subject {
     Kvd,
     Baseline,
+    /// kvd with `lease` reads
+    Lease,
+    /// kvd with `local` reads
+    Local,
+    /// One kvd server without a cluster
+    Standalone,
     /// Valkey with asynchronous replicas, and without persistence
     Valkey,
     /// Valkey with `appendfsync always` on all servers, and WAIT 1 after each write
@@ -82,6 +90,9 @@ impl Subject {
         match self {
             Subject::Kvd => "kvd",
             Subject::Baseline => "Baseline",
+            Subject::Lease => "`lease`",
+            Subject::Local => "`local`",
+            Subject::Standalone => "Standalone",
             Subject::Valkey => "Valkey, asynchronous",
             Subject::ValkeyDurable => "Valkey, `appendfsync always` and WAIT 1",
         }
@@ -92,7 +103,11 @@ impl Subject {
     }
 
     fn supports(self, case: Case) -> bool {
-        !self.is_valkey() || case.is_in_valkey()
+        match self {
+            Subject::Kvd | Subject::Baseline => true,
+            Subject::Lease | Subject::Local | Subject::Standalone => case.compares_read_modes(),
+            Subject::Valkey | Subject::ValkeyDurable => case.is_in_valkey(),
+        }
     }
 }
 
@@ -121,7 +136,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let start = Instant::now();
     let mut cases = options.cases();
     let subjects = options.subjects(&cases);
-    ensure!(!subjects.is_empty(), "Valkey has only the cases `lone-set` and `busy-set`; select one of them, or kvd");
+    ensure!(
+        !subjects.is_empty(),
+        "Valkey has only the cases `lone-set` and `busy-set`, and `lease`, `local` and `standalone` have only `lone-get` and \
+         `lone-follower-get`; select one of them, or kvd"
+    );
     cases.retain(|case| subjects.iter().any(|subject| subject.supports(*case)));
     let versions = print_versions(&subjects, options)?;
 
@@ -132,7 +151,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     };
 
     let mut rows = Vec::new();
-    for cases in cases.chunk_by(|left, right| left.shape() == right.shape()) {
+    let servers_of = |case: &Case| (case.shape(), case.compares_read_modes());
+    for cases in cases.chunk_by(|left, right| servers_of(left) == servers_of(right)) {
         // The servers inherit the core of this thread, and so do the clients' threads later.
         pin(server_core)?;
         let mut running = Vec::new();
@@ -185,8 +205,12 @@ fn pin(core: usize) -> anyhow::Result<()> {
 
 /// Starts a subject's servers, and loads the keys.
 fn start_servers(subject: Subject, shape: Shape, options: &Options) -> anyhow::Result<Servers> {
+    let bin_dir = options.bin_dir(subject);
     let servers = match subject {
-        Subject::Kvd | Subject::Baseline => Servers::kvd(options.bin_dir(subject), shape)?,
+        Subject::Kvd | Subject::Baseline => Servers::kvd(bin_dir, shape, ReadMode::Linearizable)?,
+        Subject::Lease => Servers::kvd(bin_dir, shape, ReadMode::Lease)?,
+        Subject::Local => Servers::kvd(bin_dir, shape, ReadMode::Local)?,
+        Subject::Standalone => Servers::standalone(bin_dir, shape)?,
         Subject::Valkey | Subject::ValkeyDurable => Servers::valkey(subject == Subject::ValkeyDurable)?,
     };
     load::fill(System::Kvd, &servers.addresses()?[..1], KEYS, VALUE_BYTES);
@@ -197,7 +221,8 @@ fn start_servers(subject: Subject, shape: Shape, options: &Options) -> anyhow::R
 fn measure(case: Case, subject: Subject, servers: &Servers, options: &Options) -> anyhow::Result<Cost> {
     let has_partitions = case.shape() == Shape::Partitioned;
     let addresses = servers.addresses()?;
-    let members = if has_partitions { &addresses[..] } else { &addresses[usize::from(case.is_at_follower())..][..1] };
+    let is_at_follower = case.is_at_follower() && subject != Subject::Standalone;
+    let members = if has_partitions { &addresses[..] } else { &addresses[usize::from(is_at_follower)..][..1] };
     let keys = Vec::from_iter(0..KEYS);
     let clients = members.iter().cycle().take(case.clients()).map(|member| Target { member: *member, keys: &keys });
     let clients = Vec::from_iter(clients);
@@ -207,6 +232,7 @@ fn measure(case: Case, subject: Subject, servers: &Servers, options: &Options) -
         _ => Work::Read,
     };
 
+    let covered_before = (subject == Subject::Lease).then(|| servers.covered_reads()).transpose()?;
     let observe = || {
         pass(WARM_UP);
         CpuUsage::of_processes(servers.processes(), Duration::from_secs_f64(options.seconds))
@@ -220,6 +246,11 @@ fn measure(case: Case, subject: Subject, servers: &Servers, options: &Options) -
         bail!("a request failed: {error}");
     }
     ensure!(servers.addresses()? == addresses, "the leader has changed; run the benchmark on a quiet machine");
+    if let Some(before) = covered_before {
+        let covered = servers.covered_reads()? - before;
+        let other = (load.count() as u64).saturating_sub(covered);
+        LeaseReads { covered, other }.expect_most_covered().map_err(anyhow::Error::msg)?;
+    }
 
     let usage = usage?;
     let load = load.within(&usage.time);

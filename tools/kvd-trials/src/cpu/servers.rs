@@ -1,16 +1,17 @@
-//! Starts three servers on loopback: a kvd cluster, or a Valkey primary with two replicas.
+//! Starts servers on loopback: a kvd cluster, a standalone kvd, or a Valkey primary with two replicas.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use kvd_client::{Client, blocking};
-use kvd_testkit::{Flavor, Launch, Nodes, RedisServer};
+use kvd_testkit::{Flavor, Launch, Nodes, RedisServer, Server};
 
 use crate::figures::MEMBERS;
+use crate::leases::LeaseReads;
 use crate::settle::SETTLE;
-use crate::systems::Resp;
 use crate::systems::resp::Reply;
+use crate::systems::{ReadMode, Resp};
 use crate::time::until;
 
 const PARTITIONS: u16 = 64;
@@ -27,20 +28,25 @@ pub(super) enum Shape {
 /// Running servers, which are killed when the value is dropped.
 pub(super) enum Servers {
     Kvd(Nodes),
+    Standalone(Box<Server>),
     /// The primary is the first server.
     Valkey(Vec<RedisServer>),
 }
 
 impl Servers {
-    pub(super) fn kvd(bin_dir: &Path, shape: Shape) -> anyhow::Result<Servers> {
-        let workers = if shape == Shape::EightWorkers { "server.workers=8" } else { "server.workers=1" };
-        let launch = Launch { bin_dir: Some(bin_dir.canonicalize()?), ..Launch::with(&["--set", workers]) };
+    pub(super) fn kvd(bin_dir: &Path, shape: Shape, reads: ReadMode) -> anyhow::Result<Servers> {
+        let mut launch = launch(bin_dir, shape)?;
+        launch.args.extend(reads.flag());
         let nodes = Nodes::launched((shape == Shape::Partitioned).then_some(PARTITIONS), MEMBERS, launch);
 
         for node in 0..MEMBERS {
             nodes.until_health(node, |health| health["healthy"] == true);
         }
         Ok(Servers::Kvd(nodes))
+    }
+
+    pub(super) fn standalone(bin_dir: &Path, shape: Shape) -> anyhow::Result<Servers> {
+        Ok(Servers::Standalone(Box::new(Server::launched(launch(bin_dir, shape)?))))
     }
 
     /// Starts Valkey. If `is_durable` is false, the servers write nothing to disk, and otherwise they sync every write.
@@ -68,6 +74,7 @@ impl Servers {
     pub(super) fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
         match self {
             Servers::Valkey(servers) => Ok(servers.iter().map(RedisServer::address).collect()),
+            Servers::Standalone(server) => Ok(vec![server.resp_address()]),
             Servers::Kvd(nodes) => {
                 let members = rest_client(nodes)?.cluster()?.members;
                 let leader = members.iter().find(|member| member.role == "leader");
@@ -85,18 +92,31 @@ impl Servers {
     pub(super) fn processes(&self) -> Vec<PathBuf> {
         let pids: Vec<u32> = match self {
             Servers::Kvd(nodes) => nodes.iter().map(|server| server.pid()).collect(),
+            Servers::Standalone(server) => vec![server.pid()],
             Servers::Valkey(servers) => servers.iter().map(RedisServer::pid).collect(),
         };
         pids.iter().map(|pid| format!("/proc/{pid}").into()).collect()
     }
 
-    /// Returns a REST client for a kvd cluster, or `None` for Valkey.
+    /// Returns a REST client for a kvd cluster, or `None` for other servers.
     pub(super) fn rest_client(&self) -> anyhow::Result<Option<blocking::Client>> {
         match self {
             Servers::Kvd(nodes) => rest_client(nodes).map(Some),
-            Servers::Valkey(_) => Ok(None),
+            Servers::Standalone(_) | Servers::Valkey(_) => Ok(None),
         }
     }
+
+    /// Returns the number of reads that the members of a kvd cluster have served under a lease.
+    pub(super) fn covered_reads(&self) -> anyhow::Result<u64> {
+        let Servers::Kvd(nodes) = self else { bail!("only the members of a kvd cluster hold leases") };
+        let covered = nodes.iter().map(|server| LeaseReads::fetch(server.address()).map(|reads| reads.covered));
+        covered.sum::<Result<u64, String>>().map_err(anyhow::Error::msg)
+    }
+}
+
+fn launch(bin_dir: &Path, shape: Shape) -> anyhow::Result<Launch> {
+    let workers = if shape == Shape::EightWorkers { "server.workers=8" } else { "server.workers=1" };
+    Ok(Launch { bin_dir: Some(bin_dir.canonicalize()?), ..Launch::with(&["--set", workers]) })
 }
 
 fn rest_client(nodes: &Nodes) -> anyhow::Result<blocking::Client> {

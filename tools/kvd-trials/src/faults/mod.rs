@@ -18,7 +18,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use crate::clients::RoundContext;
 use crate::group::Group;
 use crate::lab::{Connections, Switch};
-use crate::systems::System;
+use crate::systems::{ReadMode, System};
 use crate::time::pass;
 
 /// The data size in MB at which a database counts as large. A test run on a large database starts with a snapshot
@@ -35,6 +35,7 @@ pub(crate) enum Fault {
     Pause,
     PauseMost,
     OldLeader,
+    OldHolder,
     Stop,
     Sigterm,
     Starve,
@@ -52,6 +53,7 @@ pub(crate) enum Fault {
     LeaderInMinority,
     Loss,
     SlowLink,
+    UnequalDelays,
     SlowDisk,
     SlowFollower,
     FullDisk,
@@ -78,10 +80,13 @@ impl Fault {
     fn applies_to(self, group: &Group) -> bool {
         use Fault::*;
         let has_partitions = group.setup.partitions.is_some();
+        let is_leased = group.setup.reads == ReadMode::Lease;
         match self {
             Kill | KillLeader | KillAll | Pause | CutOff | CutOneWay | Bridge | Loss | SlowLink => true,
             _ if group.system != System::Kvd => false,
-            Moves | KillDuringMove | OldLeader => has_partitions,
+            Moves | KillDuringMove => has_partitions,
+            OldLeader => has_partitions || is_leased,
+            OldHolder => is_leased,
             KillLeaderDuringRemove => !has_partitions,
             LeaderInMinority => group.size() == 5,
             // The machines' disks are in memory, and a copy of a large directory may not fit.
@@ -147,7 +152,8 @@ impl Injection<'_> {
             Fault::KillAll => self.kill_all(),
             Fault::Pause => self.pause(&[self.target]),
             Fault::PauseMost => self.pause(&self.others()),
-            Fault::OldLeader => self.on_leader()?.wake_old_leader(),
+            Fault::OldLeader => self.on_leader()?.wake_isolated(),
+            Fault::OldHolder => self.on_follower()?.wake_isolated(),
             Fault::Stop => self.stop(),
             Fault::Sigterm => self.on_leader()?.terminate(),
             Fault::Starve => self.starve(),
@@ -168,6 +174,7 @@ impl Injection<'_> {
             Fault::LeaderInMinority => self.on_leader()?.leave_leader_in_minority(),
             Fault::Loss => self.lose_packets(),
             Fault::SlowLink => self.briefly(|at, is_on| group.lab.set_slow(at, is_on)),
+            Fault::UnequalDelays => self.on_follower()?.delay_unequally(),
             Fault::SlowDisk => self.briefly(|at, is_on| group.lab.switch(at, Switch::SlowSync, is_on)),
             Fault::SlowFollower => self.on_follower()?.slow_down_follower(),
             Fault::FullDisk => self.on_follower()?.fill_disk(),

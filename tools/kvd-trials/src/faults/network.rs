@@ -1,10 +1,13 @@
 //! Faults of the links between members. Clients can always reach every member.
 
+use std::collections::BTreeSet;
+
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::Injection;
 use crate::lab::Switch;
+use crate::links::DISTANT;
 use crate::systems::System;
 
 impl Injection<'_> {
@@ -87,6 +90,35 @@ impl Injection<'_> {
         lab.switch(slow, Switch::SlowSync, false);
         lab.set_slow(slow, false);
         written
+    }
+
+    /// Delays the other members' packets to a follower, then the follower's packets to them, and then both. A quorum commits
+    /// without the follower, and its clients have no delay, so they would see any stale data.
+    pub(super) fn delay_unequally(&mut self) -> Result<(), String> {
+        let lab = &self.group.lab;
+        let follower = self.target;
+        let others = self.others();
+        let inward = Vec::from_iter(others.iter().map(|other| (*other, follower)));
+        let outward = Vec::from_iter(others.iter().map(|other| (follower, *other)));
+        let both = [&inward[..], &outward].concat();
+
+        for (links, rtt_min) in [(inward, DISTANT), (outward, DISTANT), (both, 2 * DISTANT)] {
+            for (from, to) in &links {
+                lab.make_distant(*from, *to);
+            }
+            let rtt = lab.measure_rtt(others[0], follower);
+            self.wait(300, 1_000);
+            for sender in BTreeSet::from_iter(links.iter().map(|(from, _)| *from)) {
+                lab.make_near(sender);
+            }
+
+            let rtt = rtt.map_err(|error| format!("cannot measure the delayed link: {error}"))?;
+            // The timers of wirefilter have a resolution of 1 ms.
+            if rtt < rtt_min.mul_f32(0.9) {
+                return Err(format!("expected a round trip of {rtt_min:?} on the delayed link, found {rtt:.1?}"));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn lose_packets(&mut self) -> Result<(), String> {

@@ -50,9 +50,9 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// Pauses the leader and resumes it after a new leader has been elected. Client requests reach the old leader
-    /// before messages from the other members do.
-    pub(super) fn wake_old_leader(&mut self) -> Result<(), String> {
+    /// Pauses a member until its lease has ended and, if it is the leader, until it has been replaced. When it resumes, client
+    /// requests reach it before messages from the other members do.
+    pub(super) fn wake_isolated(&mut self) -> Result<(), String> {
         self.group.signal(self.target, "STOP");
         for other in self.others() {
             self.group.lab.cut(other, self.target, 100);

@@ -30,15 +30,31 @@ struct Progress {
     ended: AtomicBool,
 }
 
-/// The completion time and the latency of each of a client's operations.
-type Responses = Vec<(Instant, Duration)>;
+/// A completed operation.
+pub(super) struct Sample<K> {
+    /// The value that the client has returned for the operation.
+    pub(super) kind: K,
+    pub(super) completed_at: Instant,
+    pub(super) latency: Duration,
+}
 
-/// Runs the clients, and returns the operations that complete in a window that opens when all clients are connected.
+/// Calls [`sample`] with clients that each repeat one operation.
 pub(super) fn measure(sessions: Vec<Session>, rtt: Duration, window: Duration) -> anyhow::Result<Load> {
+    let clients = sessions.into_iter().map(|mut session| move || session.perform());
+    let (samples, elapsed) = sample(clients.collect(), rtt, window)?;
+    Ok(Load::of(samples.iter().map(|sample| (sample.completed_at, sample.latency)).collect(), elapsed))
+}
+
+/// Runs the clients, and returns the operations that complete in a window that opens when all clients are connected. Also
+/// returns the actual length of the window.
+pub(super) fn sample<K: Send>(
+    clients: Vec<impl FnMut() -> anyhow::Result<K> + Send>,
+    rtt: Duration,
+    window: Duration,
+) -> anyhow::Result<(Vec<Sample<K>>, Duration)> {
     let progress = &Progress::default();
     thread::scope(|scope| {
-        let clients =
-            Vec::from_iter(sessions.into_iter().map(|session| scope.spawn(move || run(session, rtt, progress))));
+        let clients = Vec::from_iter(clients.into_iter().map(|client| scope.spawn(move || run(client, rtt, progress))));
         wait_for(&progress.connected, clients.len(), &clients);
 
         let start = Instant::now();
@@ -48,30 +64,35 @@ pub(super) fn measure(sessions: Vec<Session>, rtt: Duration, window: Duration) -
         let time = start..Instant::now();
         progress.ended.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data.
 
-        let mut responses = Vec::new();
+        let mut samples = Vec::new();
         for client in clients {
-            responses.extend(client.join().expect("a panic exits the process")?);
+            samples.extend(client.join().expect("a panic exits the process")?);
         }
-        Ok(Load::of(responses, start.elapsed()).within(&time))
+        samples.retain(|sample| time.contains(&sample.completed_at));
+        Ok((samples, time.end - time.start))
     })
 }
 
-fn run(mut session: Session, rtt: Duration, progress: &Progress) -> anyhow::Result<Responses> {
+fn run<K>(
+    mut perform: impl FnMut() -> anyhow::Result<K>,
+    rtt: Duration,
+    progress: &Progress,
+) -> anyhow::Result<Vec<Sample<K>>> {
     let pause = || pass(rtt.mul_f64(rand::random_range(0.0..PAUSE_RTTS_MAX)));
     pause();
-    session.perform()?;
+    perform()?;
     increment(&progress.connected);
 
-    let mut responses = Vec::new();
+    let mut samples = Vec::new();
     loop {
         pause();
         if is_over(&progress.ended) {
-            return Ok(responses);
+            return Ok(samples);
         }
 
         let start = Instant::now();
-        session.perform()?;
-        responses.push((Instant::now(), start.elapsed()));
+        let kind = perform()?;
+        samples.push(Sample { kind, completed_at: Instant::now(), latency: start.elapsed() });
         increment(&progress.completed);
     }
 }

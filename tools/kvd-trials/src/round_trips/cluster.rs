@@ -48,18 +48,25 @@ pub(super) fn start(
     bin_dir: &Path,
     has_partitions: bool,
 ) -> anyhow::Result<Group> {
-    let setup = Setup {
-        partitions: Partitions::new(PARTITIONS).filter(|_| has_partitions),
-        wrapper: WITHOUT_FAULTS.to_owned(),
-        is_behind_relay: true,
-        ..Setup::of(bin_dir)
-    };
+    let partitions = Partitions::new(PARTITIONS).filter(|_| has_partitions);
+    start_with(lab, delay, system, Setup { partitions, ..Setup::of(bin_dir) }, KEYS)
+}
+
+/// Starts a cluster with this setup, and sets `keys` keys in it.
+pub(super) fn start_with(
+    lab: &mut Lab,
+    delay: &Delay,
+    system: System,
+    setup: Setup,
+    keys: u64,
+) -> anyhow::Result<Group> {
+    let setup = Setup { wrapper: WITHOUT_FAULTS.to_owned(), is_behind_relay: true, ..setup };
     let group = Group { lab: lab.split_off(MEMBERS), system, setup };
 
     for machine in &group.lab.machines {
         delay.start_relay(machine, system.peer_port()).context("cannot start a relay")?;
     }
-    start_and_fill(&group, KEYS)?;
+    start_and_fill(&group, keys)?;
     Ok(group)
 }
 

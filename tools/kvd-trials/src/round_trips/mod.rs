@@ -7,10 +7,12 @@
 //! | `cluster` | starting a cluster behind relays, and choosing the clients' member and keys |
 //! | `busy_clients` | one measurement |
 //! | `report` | the results and their tables |
+//! | `read_mostly` | a second benchmark on such clusters, which compares the read modes |
 
 mod busy_clients;
 mod cluster;
 mod operations;
+pub(crate) mod read_mostly;
 mod report;
 
 use std::collections::BTreeMap;

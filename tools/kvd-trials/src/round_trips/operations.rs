@@ -220,7 +220,7 @@ fn expect<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> anyhow::Resu
     Ok(())
 }
 
-fn failed(failure: Failure) -> anyhow::Error {
+pub(super) fn failed(failure: Failure) -> anyhow::Error {
     anyhow!("a request failed: {failure:?}")
 }
 

@@ -2,6 +2,7 @@
 
 mod etcd;
 pub(crate) mod resp;
+mod rest;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,32 @@ pub(crate) enum System {
     Etcd,
 }
 
+/// A value of kvd's setting `cluster.reads`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ReadMode {
+    #[default]
+    Linearizable,
+    Lease,
+    /// Allows stale reads, so a fault test must fail in this mode
+    Local,
+}
+
+impl ReadMode {
+    /// Returns the mode's name, or `None` for the default, which needs no setting.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        match self {
+            ReadMode::Linearizable => None,
+            ReadMode::Lease => Some("lease"),
+            ReadMode::Local => Some("local"),
+        }
+    }
+
+    /// Returns the flag of `kvd start` and `kvd serve` that selects the mode.
+    pub(crate) fn flag(self) -> Option<String> {
+        self.name().map(|name| format!("--set=cluster.reads={name}"))
+    }
+}
+
 /// The options for starting kvd members.
 #[derive(Clone, Default)]
 pub(crate) struct Setup {
@@ -39,6 +66,7 @@ pub(crate) struct Setup {
     /// The name of the bug to inject.
     pub(crate) plant: Option<String>,
     pub(crate) partitions: Option<Partitions>,
+    pub(crate) reads: ReadMode,
     /// A command that runs `kvd start`, such as `taskset`.
     pub(crate) wrapper: String,
     /// Extra flags for `kvd start`.
@@ -176,9 +204,10 @@ impl System {
                     join.map(|other| format!("--join {}:7490 --cluster {address}:7490", lab.machines[other].address()));
                 let join = join.unwrap_or_default();
                 let listen = setup.listen_flag();
+                let reads = setup.reads.flag().unwrap_or_default();
                 format!(
                     "{}{}{planted}{prelude}! {IS_STOPPED} || timeout --foreground {limit_s} {wrapper} kvd start {join} {flags} \
-                     {listen} --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 \
+                     {listen} {reads} --data-dir /var/lib/kvd --listen 0.0.0.0:7480 --resp 0.0.0.0:6679 \
                      --set security.insecure_no_auth=true --set security.insecure_no_tls=true \
                      --set cluster.secret_file=/etc/kvd/cluster.secret || echo \"{START_FAILED} exit status $?\"",
                     path(bin_dir),
