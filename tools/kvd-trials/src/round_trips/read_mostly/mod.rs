@@ -185,6 +185,8 @@ fn measure_row(
 
     let mut cells = BTreeMap::new();
     for ((subject, _), rounds) in sides.into_iter().zip(by_side) {
+        let has_covered_reads = rounds.iter().any(|round| round.lease_reads.covered > 0);
+        ensure!(has_covered_reads || *subject != Subject::Lease, "expected reads under a lease, found none");
         cells.insert(*subject, Cell::of(&rounds, rtt_ms)?);
     }
     Ok(Row { workload, cells })
@@ -216,7 +218,8 @@ fn measure_round(workload: Workload, group: &Group, window: Duration, clients: u
 
     let mut lease_reads = LeaseReads::default();
     for (at, reads) in by_member.into_iter().enumerate() {
-        ensure!(reads.covered > 0, "expected reads under a lease at {}, found {reads:?}", group.name(at));
+        // A round in which a member loses its lease still counts, so that the results show the loss.
+        ensure!(reads.all() > 0, "expected reads at the level `lease` at {}, found none", group.name(at));
         lease_reads += reads;
     }
     Ok(Some(Round { samples, lease_reads }))
