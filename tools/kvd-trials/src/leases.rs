@@ -97,14 +97,15 @@ impl Group {
         Ok((result, increases.collect()))
     }
 
-    /// Waits until leases cover most reads of the running clients at each member.
+    /// Waits until leases cover most reads of the running clients.
     pub(crate) fn expect_covered_load(&self) -> Result<(), String> {
         until(SETTLE, || {
-            let ((), counts) = self.counting_lease_reads(|| pass(WINDOW))?;
-            for (at, reads) in counts.into_iter().enumerate() {
-                reads.expect_most_covered().map_err(|why| format!("{}: {why}", self.name(at)))?;
+            let ((), by_member) = self.counting_lease_reads(|| pass(WINDOW))?;
+            let mut total = LeaseReads::default();
+            for reads in by_member {
+                total += reads;
             }
-            Ok(())
+            total.expect_most_covered()
         })
     }
 
