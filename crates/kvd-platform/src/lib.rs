@@ -34,7 +34,7 @@ pub use posix::{CpuTime, cpu_time, is_signal_ignored, physical_memory_bytes, syn
 pub use processor::prefetch;
 pub use system::{
     DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, WakeTimer, adopt_orphans,
-    allow_huge_pages, are_huge_pages_allowed, barrier_on_all_threads, descendants, end_with_parent, is_exiting,
+    allow_huge_pages, are_huge_pages_allowed, barrier_on_all_threads, cork, descendants, end_with_parent, is_exiting,
     kernel_path, limit_probe_interval, limit_unsent_bytes, lower_thread_priority, preallocate, punch_hole,
     register_barrier, resident_memory, set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot,
     unanswered,

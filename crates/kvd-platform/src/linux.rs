@@ -118,6 +118,11 @@ pub fn limit_unsent_bytes(socket: impl AsFd, bytes: u32) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
 }
 
+/// Delays an incomplete TCP segment until the connection is shut down, or for at most 200 ms.
+pub fn cork(socket: impl AsFd) -> io::Result<()> {
+    SockRef::from(&socket).set_tcp_cork(true)
+}
+
 /// Another process. The handle never refers to a later process that has the same ID.
 pub struct Process(OwnedFd);
 

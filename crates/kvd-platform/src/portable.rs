@@ -81,6 +81,11 @@ pub fn limit_unsent_bytes(_socket: impl AsFd, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Delays nothing, so a shutdown follows the last data in a segment of its own.
+pub fn cork(_socket: impl AsFd) -> io::Result<()> {
+    Ok(())
+}
+
 /// A process ID, which the system can reuse after the process has exited.
 pub struct Process(Pid);
 

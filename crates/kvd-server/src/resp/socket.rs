@@ -243,6 +243,11 @@ impl<'s> Socket<'s> {
         Ok(())
     }
 
+    /// Delays the following responses briefly, so that they share their last TCP segment with a shutdown.
+    pub(super) fn cork(&self) -> io::Result<()> {
+        self.stream.transport().cork()
+    }
+
     /// Puts requests back, before all input that has not been read.
     pub(super) fn unread(&mut self, mut requests: Output) {
         let backlog = self.backlog.get_or_insert_with(|| Backlog::new(self.timer));

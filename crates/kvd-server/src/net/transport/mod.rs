@@ -161,6 +161,11 @@ impl Transport {
         self.0.failure.get().is_some() || ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
     }
 
+    /// Makes the kernel delay an incomplete TCP segment until the connection is shut down.
+    pub(crate) fn cork(&self) -> io::Result<()> {
+        kvd_platform::cork(&self.0.socket)
+    }
+
     /// Waits until the connection has failed.
     pub(crate) async fn failed(&self) -> io::Result<()> {
         let mut socket_fails = pin!(self.0.socket.ready(Interest::ERROR));

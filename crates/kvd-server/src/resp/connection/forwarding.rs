@@ -13,7 +13,7 @@ use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
 use tokio::time::timeout;
 
-use super::{Connection, Event};
+use super::{Connection, Event, rediscovery};
 use crate::resp::proxy::{self, ConnectionState, Downstream, Handover, Proxied, Upstream};
 use crate::resp::service::IoBuffers;
 
@@ -77,8 +77,9 @@ impl Connection<'_> {
             return Ok(Some(unexecuted));
         }
 
+        let should_reconnect = self.may_be_sentinel_client && rediscovery::starts_with_data_command(&unexecuted);
         let Connection { session, socket, timer, stopping, upstream, .. } = self;
-        let mut downstream = Downstream { session, socket, timer, stopping };
+        let mut downstream = Downstream { session, socket, timer, stopping, should_reconnect };
         let (upstream, input) = match downstream.proxy(upstream.take(), unexecuted, handover.is_late).await? {
             Proxied::Returned(upstream) => (Some(upstream), BytesMut::new()),
             Proxied::Moved(input) => (None, input),

@@ -10,6 +10,7 @@
 //! | `forwarding` | Moving the connection to the leader and back |
 //! | `lookahead` | Deciding whether a follower sends the reads of a pipeline to the leader |
 //! | `leadership` | Deciding whether the connection moves or closes when the leader changes |
+//! | `rediscovery` | Making a Sentinel client find the next leader |
 
 mod forwarding;
 mod input;
@@ -17,6 +18,7 @@ mod leadership;
 mod lookahead;
 mod output;
 mod overflow;
+pub(super) mod rediscovery;
 mod waiting;
 
 use std::future::poll_fn;
@@ -74,6 +76,8 @@ struct Connection<'s> {
     short_reads_left: u8,
     /// Whether the latest read suggests a long pipeline that should run in larger batches.
     is_bulk: bool,
+    /// Whether the client should reconnect once another member is the leader.
+    may_be_sentinel_client: bool,
     mobility: &'s Mobility,
     /// Delays a leadership transfer while requests are in flight.
     admission: Option<Admission<'s>>,
@@ -154,6 +158,7 @@ async fn serve_requests(
         session: new_session(service, info, timer, waker),
         short_reads_left: 0,
         is_bulk: false,
+        may_be_sentinel_client: rediscovery::may_be_sentinel_client(&service.worker.server, info),
         mobility,
         admission: None,
         upstream: None,

@@ -37,6 +37,7 @@ pub(crate) use self::state::ConnectionState;
 use self::state::encode_request;
 use self::upstream::Opened;
 pub(crate) use self::upstream::Upstream;
+use super::connection::rediscovery;
 use super::session::Session;
 use super::session::blocked::MovableRequest;
 use super::socket::Socket;
@@ -87,6 +88,8 @@ pub(super) struct Downstream<'a, 's> {
     pub(super) socket: &'a mut Socket<'s>,
     pub(super) timer: &'s ConnectionTimer,
     pub(super) stopping: &'s watch::Receiver<bool>,
+    /// Whether the connection should close with the leader's last response, so that the client asks a Sentinel again.
+    pub(super) should_reconnect: bool,
 }
 
 impl Downstream<'_, '_> {
@@ -117,7 +120,7 @@ impl Downstream<'_, '_> {
     }
 
     async fn relay(&mut self, member: &Member, mut upstream: Box<Upstream>, input: BytesMut) -> io::Result<Proxied> {
-        let Downstream { session, socket, timer, stopping } = self;
+        let Downstream { session, socket, timer, stopping, should_reconnect } = self;
         let Upstream { leader, stream, marker, relayed_bytes } = &mut *upstream;
         timer.delegate_authentication(!session.login.is_unauthenticated());
         timer.request_begins();
@@ -125,6 +128,9 @@ impl Downstream<'_, '_> {
         session.client.info().is_proxied = true;
 
         let mut relay = Relay::new(marker, timer, input, *relayed_bytes);
+        if *should_reconnect {
+            relay.keep_last_responses(*relayed_bytes + rediscovery::REQUEST_BYTES_MAX);
+        }
         loop {
             let release_input = || session.charge_input(0, 0);
             let is_served = tokio::select! {
@@ -137,6 +143,10 @@ impl Downstream<'_, '_> {
             };
             if !is_served {
                 break;
+            }
+
+            if let Some(responses) = relay.kept_responses() {
+                return Box::pin(rediscovery::send_and_close(socket, responses)).await.map(|()| Proxied::Ended);
             }
 
             // The leader keeps a client whose token this member does not have.

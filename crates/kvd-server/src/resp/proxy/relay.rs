@@ -45,6 +45,8 @@ struct Responses<'a> {
     ready_len: usize,
     /// The served length in the latest notice, until it has been compared.
     served_bytes: Option<u64>,
+    /// The greatest served length at which the last responses are kept instead of being sent.
+    keeps_last_until: Option<u64>,
     /// The latest state that a notice has reported.
     state: Option<Vec<u8>>,
     charge: Charge,
@@ -72,6 +74,16 @@ impl<'a> Relay<'a> {
 
     pub(super) fn relayed_bytes(&self) -> u64 {
         self.relayed_bytes.get()
+    }
+
+    /// Makes [`Relay::run`] return before it sends the last responses, if at most `relayed_bytes_max` have been relayed by then.
+    pub(super) fn keep_last_responses(&mut self, relayed_bytes_max: u64) {
+        self.responses.keeps_last_until = Some(relayed_bytes_max);
+    }
+
+    /// Returns the responses that the caller must send, after [`Relay::run`] has returned `true`.
+    pub(super) fn kept_responses(&self) -> Option<&[u8]> {
+        Some(&self.responses.received[..]).filter(|responses| !responses.is_empty())
     }
 
     /// Returns the connection's state on the leader, if that has changed.
@@ -174,6 +186,7 @@ impl<'a> Responses<'a> {
             received: BytesMut::new(),
             ready_len: 0,
             served_bytes: None,
+            keeps_last_until: None,
             state: None,
             charge: timer.account.charge(),
             end: None,
@@ -223,6 +236,13 @@ impl<'a> Responses<'a> {
         relayed_bytes: &Cell<u64>,
     ) -> io::Result<bool> {
         while self.end.is_none() {
+            if self.keeps_last_until.is_some_and(|bytes_max| relayed_bytes.get() <= bytes_max)
+                && self.served_bytes == Some(relayed_bytes.get())
+                && (self.ready_len > 0 && self.ready_len == self.received.len())
+            {
+                return Ok(true);
+            }
+
             while self.ready_len > 0 {
                 let bytes = client.write(&self.received[..self.ready_len]).await?;
                 if bytes == 0 {
