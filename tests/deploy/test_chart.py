@@ -181,6 +181,20 @@ def test_tls_changes_only_on_request(lab: Lab, release: Release) -> None:
     release.uninstall()
 
 
+@pytest.mark.parametrize("mode", [Mode.PARTITIONS])
+def test_an_upgrade_keeps_the_number_of_partitions(release: Release) -> None:
+    def upgrade(*options: str) -> str:
+        release.helm("upgrade", "--install", "--no-hooks", "kvd", CHART, "--set=mode=partitioned", *options)
+        return release.helm("get", "manifest", "kvd")
+
+    installed = upgrade("--set=partitions=64")
+    assert "cluster.partitions = 64\n" in installed
+    assert upgrade("--reset-values") == installed
+    assert upgrade("--reuse-values") == installed
+    with pytest.raises(Failure, match="has 64 partitions, which cannot be changed to 12"):
+        upgrade("--set=partitions=12")
+
+
 def rotate_secret(release: Release) -> None:
     pods = release.pods()
 

@@ -25,6 +25,11 @@ CASES: list[tuple[str, str, list[str], list[str]]] = [
     ("", "statefulset", ["runAsUser: 65532\n", "fsGroup: 65532\n"], ["serviceAccountName"]),
     ("userId=1000660000", "statefulset", ["runAsUser: 1000660000\n", "runAsGroup: 1000660000\n", "fsGroup: 1000660000\n"], []),
     ("userId=auto", "statefulset", ["runAsNonRoot: true"], ["runAsUser", "runAsGroup", "fsGroup:"]),
+    ("mode=partitioned", "configmap", ["cluster.partitions = 12\n"], []),
+    ("mode=partitioned,partitions=64", "configmap", ["cluster.partitions = 64\n"], []),
+    # `helm upgrade --reuse-values` passes on the default of the chart of 0.6.
+    ("mode=cluster,partitions=64", "configmap", ["cluster.nodes"], ["cluster.partitions"]),
+    ("settings.cluster.leader_zone=east", "configmap", ['cluster.leader_zone = "east"'], []),
     ("serviceAccountName=own", "statefulset", ['serviceAccountName: "own"'], []),
     ("", "configmap", ['"tls:0.0.0.0:7480"', '"tls:0.0.0.0:6679"'], ["insecure_no_tls", "[::]", "cluster.listen"]),
     ("", "statefulset", ["scheme: HTTPS", "secretName: kvd-generated-tls"], []),
@@ -85,6 +90,13 @@ def test_chart_rejects_an_unclear_choice_of_tls(values: str, message: str) -> No
 
     assert result.returncode != 0
     assert message in result.stderr
+
+
+def test_chart_rejects_partitions_in_another_mode() -> None:
+    result = run(*template_command("mode=cluster,partitions=12"))
+
+    assert result.returncode != 0
+    assert "partitions applies only with mode=partitioned" in result.stderr
 
 
 def test_generated_certificate_is_valid_for_the_service_and_the_pods(tmp_path: Path) -> None:

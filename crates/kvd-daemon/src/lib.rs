@@ -110,8 +110,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             ClusterCommand::Recover { dir, address, args } => {
                 cluster::recover(&load_for_tool(Tool::Recover, args.command_line())?, &expand(&dir)?, &address)
             }
-            ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
-            ClusterCommand::Try { stop: true, partitions } => cluster::stop_demo(partitions.partitions),
+            ClusterCommand::Try { stop: false, partitions, reads } => {
+                cluster::start_demo(partitions.partitions, reads.as_deref())
+            }
+            ClusterCommand::Try { stop: true, partitions, .. } => cluster::stop_demo(partitions.partitions),
         },
 
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),

@@ -15,6 +15,8 @@ use kvd_client::{Condition, Key, Reads, Set};
 use kvd_testkit::{Machine, Network, RespConnection, RespReply, resp_request};
 use toml::Table;
 
+use crate::rest::support::{ask, json};
+
 const GUIDE: &str = include_str!("../../../docs/cluster.md");
 const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
@@ -409,6 +411,24 @@ fn three_members_replicate_and_survive_leader_failure() {
         next.set("large", vec![byte; 40 << 20]).unwrap();
     }
     assert_eq!(next.get("large").unwrap().unwrap().bytes, vec![2; 40 << 20]);
+}
+
+#[test]
+fn the_demo_cluster_starts_with_the_chosen_reads() {
+    let Some(network) = Network::enter("cluster::the_demo_cluster_starts_with_the_chosen_reads") else { return };
+    let machine = network.machine(1);
+
+    machine.run("kvd cluster try --reads lease && kvcli set greeting=hello");
+    for port in 7480..=7482 {
+        let settings = machine.within(|| json(&ask(([127, 0, 0, 1], port).into(), "GET /v1/admin/settings", b"")));
+        let reads = settings["settings"].as_array().unwrap().iter().find(|setting| setting["name"] == "cluster.reads");
+        assert_eq!(reads.unwrap()["value"], r#""lease""#);
+        assert!(machine.run(&format!("kvcli --url 127.0.0.1:{port} get greeting")).contains("hello"));
+    }
+
+    let output = machine.run("kvd cluster try --reads local 2>&1");
+    assert!(output.contains("--reads has no effect on 127.0.0.1:7480"), "{output}");
+    machine.run("kvd cluster try --stop");
 }
 
 #[test]

@@ -13,8 +13,9 @@ mode: cluster
 # The number of nodes. A standalone server always has one.
 replicas: 3
 # The number of partitions in the mode `partitioned`. It cannot be changed after the installation. Choose twice the most nodes
-# that you expect, because each further partition makes writes more expensive.
-partitions: 64
+# that you expect, because each further partition makes writes more expensive. By default, a new release gets 12, and an
+# installed release keeps its number.
+partitions: null
 # Whether each node reports the label topology.kubernetes.io/zone of its pod as its zone, and the pods must spread over zones.
 zones: false
 

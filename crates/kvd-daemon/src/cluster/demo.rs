@@ -47,7 +47,7 @@ pub(crate) fn demo_dirs() -> [PathBuf; 3] {
 }
 
 /// Starts the members that are not running, and prints the addresses of all members.
-pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
+pub(crate) fn start_demo(partitions: Option<Partitions>, reads: Option<&str>) -> anyhow::Result<ExitCode> {
     if env::var_os("KVD_CONFIG").is_some_and(|file| Path::new(&file).is_file()) {
         print_warnings(["KVD_CONFIG has no effect, because the demo cluster reads no configuration file".to_owned()]);
     }
@@ -68,12 +68,14 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
         note(&format!("{DIR} already exists, so its number of partitions is unchanged"));
     }
 
+    let reads_flag = reads.map(|reads| format!("--set=cluster.reads={reads}"));
     for member in MEMBERS {
         let rest = member.rest();
         let resp = member.resp();
         let peers = member.peers();
         let join = first.peers();
         let mut arguments = vec!["start", "--listen", &rest, "--resp", &resp];
+        arguments.extend(reads_flag.as_deref());
         if member.0 > 0 {
             let dir = member.dir();
             fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -82,6 +84,11 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
         }
 
         let is_running = kvd(member, &["status"]).is_ok();
+        if is_running && reads.is_some() {
+            print_warnings([format!(
+                "--reads has no effect on {rest}, which is already running: run `kvd cluster try --stop` first"
+            )]);
+        }
         if !is_running && let Err(error) = kvd(member, &arguments) {
             // The ports are checked afterwards, because `kvd start` waits for a killed member to release them.
             if error.to_string().contains("is in use") {

@@ -89,11 +89,15 @@ Example:
 Examples:
   kvd cluster try
   kvd cluster try --partitions
+  kvd cluster try --reads lease
   kvd cluster try --stop")]
     Try {
         /// Stop the demo cluster
         #[arg(long)]
         stop: bool,
+        /// Set cluster.reads, the default consistency of reads, on the members that this command starts
+        #[arg(long, value_name = "LEVEL", value_parser = ["linearizable", "lease", "local"], conflicts_with = "stop")]
+        reads: Option<String>,
         #[command(flatten)]
         partitions: PartitionsArg,
     },
@@ -101,9 +105,9 @@ Examples:
 
 #[derive(Args, Clone)]
 pub(crate) struct PartitionsArg {
-    /// Split a new store into N partitions (64 if N is omitted), so that adding machines adds capacity. N cannot be
+    /// Split a new store into N partitions (12 if N is omitted), so that adding machines adds capacity. N cannot be
     /// changed later. Each partition adds to the cost of a write, so choose twice the largest number of nodes that you expect
-    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "64")]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "12")]
     #[arg(value_parser = partitions)]
     pub(crate) partitions: Option<Partitions>,
 }

@@ -4,7 +4,9 @@ use std::fs;
 use std::process::Output;
 use std::time::SystemTime;
 
-use kvd_testkit::{Launch, Nodes, RawConnection, RespConnection, RespReply, Server};
+use kvd_testkit::{Launch, Nodes, RawConnection, RespConnection, RespReply, Server, unique_peer_address};
+
+use crate::rest::support::{ask, json};
 
 fn kvcli(server: &Server, words: &[&str]) -> Output {
     server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
@@ -139,6 +141,24 @@ fn damaged_replica_is_reported_and_copied_again_after_removal() {
     nodes[2].restart();
     nodes.settle();
     assert_eq!(replicas(&nodes[2]), 2);
+}
+
+#[test]
+fn a_flag_without_a_number_creates_12_partitions_and_changes_no_existing_store() {
+    let count = |server: &Server| {
+        let placement = json(&ask(server.address(), "GET /v1/partitions", b""));
+        placement["partitions"].as_array().unwrap().len()
+    };
+
+    // The first node starts on a store with two partitions, and the second joins it.
+    let existing = Nodes::start_with(2, 2, &["--partitions"]);
+    assert_eq!([count(&existing[0]), count(&existing[1])], [2, 2]);
+
+    let address = unique_peer_address();
+    let secret = format!("--set=cluster.secret_file={}", existing[0].data_dir().join("cluster.secret").display());
+    let listen = format!("--set=cluster.listen={address}");
+    let new = Server::start_with(&["--nodes", &address, &listen, &secret, "--partitions"]);
+    assert_eq!(count(&new), 12);
 }
 
 #[test]

@@ -87,7 +87,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   {{- end -}}
 {{- end -}}
 {{- if eq .Values.mode "partitioned" -}}
-  {{- $_ := set $settings "cluster.partitions" (int .Values.partitions) -}}
+  {{- $installed := dig "data" "kvd.toml" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "kvd.name" .)) -}}
+  {{- $_ := set $settings "cluster.partitions" (.Values.partitions | default (include "kvd.partitionsIn" $installed | int) | default 12 | int) -}}
 {{- end -}}
 {{- if .Values.backup.to -}}
   {{- $_ := merge $settings (dict "backup.to" .Values.backup.to "backup.every" .Values.backup.every "backup.keep" (int .Values.backup.keep)) -}}

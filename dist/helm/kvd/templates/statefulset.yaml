@@ -6,7 +6,8 @@
 {{- if ne $installed .Values.mode }}
 {{- fail (printf "this release has the mode %s, which cannot be changed. Install a new release, and copy the data with kvcli export and import" $installed) }}
 {{- end }}
-{{- if and (ne .Values.mode "partitioned") (ne (int .Values.partitions) 64) }}
+{{- /* The values of a release that the chart of 0.6 installed have 64 in every mode. */}}
+{{- if and (ne .Values.mode "partitioned") .Values.partitions (ne (int .Values.partitions) 64) }}
 {{- fail "partitions applies only with mode=partitioned" }}
 {{- end }}
 apiVersion: apps/v1
