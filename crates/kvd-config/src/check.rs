@@ -269,10 +269,10 @@ fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
     if cluster.partitions != 0 && Partitions::new(cluster.partitions).is_none() {
         return fail("cluster.partitions", &format!("expected a number from 2 to {}, or 0 for none", Partitions::MAX));
     }
-    if cluster.zone.len() > 63
-        || !cluster.zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-    {
-        return fail("cluster.zone", "expected up to 63 letters, digits, dots, dashes and underscores");
+    for (key, zone) in [("cluster.zone", &cluster.zone), ("cluster.leader_zone", &cluster.leader_zone)] {
+        if zone.len() > 63 || !zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+            return fail(key, "expected up to 63 letters, digits, dots, dashes and underscores");
+        }
     }
     Ok(())
 }

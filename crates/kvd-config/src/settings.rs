@@ -389,6 +389,8 @@ pub struct Cluster {
     pub partitions: u16,
     /// The name of this node's failure domain, or an empty string.
     pub zone: String,
+    /// The zone to which the leadership returns, or an empty string.
+    pub leader_zone: String,
     /// The addresses of existing members, which a new member contacts to join.
     pub join: Vec<String>,
     /// The path of the file that contains the cluster's shared secret.
@@ -423,6 +425,7 @@ impl Default for Cluster {
             bootstrap: true,
             partitions: 0,
             zone: String::new(),
+            leader_zone: String::new(),
             join: Vec::new(),
             secret_file: None,
             extra_secret_file: None,

@@ -8,8 +8,9 @@ use super::layer::find;
 
 /// The names of the settings that must match across members. Connection and buffer limits are excluded because they may
 /// depend on the machine.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "cluster.election_timeout",
+    "cluster.leader_zone",
     "expiry.default_ttl",
     "history.deleted_keys",
     "history.versions",

@@ -15,6 +15,7 @@ mod forwarding;
 mod full_quorum;
 mod injected_bugs;
 mod late_network;
+mod leader_zone;
 mod member_data;
 mod memory_limits;
 mod monitoring;

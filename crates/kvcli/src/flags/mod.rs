@@ -458,7 +458,8 @@ Examples:
   kvcli member lead 4
   kvcli member remove 4     remove member 4 from the cluster, which stops its server
 
-`kvcli status` lists the members and their IDs.")]
+`kvcli status` lists the members and their IDs. With cluster.leader_zone, a member outside that
+zone can be made the leader only while the zone has no healthy member.")]
     Member {
         /// The action to perform
         change: MemberChange,

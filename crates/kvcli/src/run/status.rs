@@ -101,8 +101,10 @@ impl Status {
     fn pending(&self) -> Option<String> {
         let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
         // Skip missing-replica alarms if the rebalancing progress is already shown. Waiting does not change the zones.
-        let is_covered =
-            |code: &str| code == HealthAlarm::ZONE_QUORUM || code == "replica-missing" && !reasons.is_empty();
+        let is_covered = |code: &str| match code {
+            HealthAlarm::ZONE_QUORUM | HealthAlarm::LEADER_ZONE => true,
+            _ => code == "replica-missing" && !reasons.is_empty(),
+        };
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
         reasons.extend(health::alarm_lines(&alarms));
 

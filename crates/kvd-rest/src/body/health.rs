@@ -68,6 +68,9 @@ impl HealthAlarm {
     /// The alarm code for a zone whose loss would take away a quorum.
     pub const ZONE_QUORUM: &str = "zone-quorum";
 
+    /// The alarm code for a preferred zone of the leader that cannot be applied.
+    pub const LEADER_ZONE: &str = "leader-zone";
+
     /// The codes in [`HealthAnswer::writes_refused`]. Later versions may add codes.
     pub const REFUSAL_REASONS: &[&str] = &["memory", "disk", "journal", "resources", "read-only", "no-quorum"];
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod discovery;
+mod leader_zone;
 mod nodes;
 pub(crate) mod open;
 mod readiness;
@@ -42,6 +43,8 @@ pub struct Backend {
     pub config: Config,
     threads: Mutex<Option<Threads>>,
     stop_permits: Mutex<StopPermits>,
+    /// When this node last got a request of `kvd cluster drain` or `kvd cluster shrink`.
+    maintenance_requested_at: Mutex<Option<Instant>>,
     /// Whether [`Backend::check_synced`] has succeeded.
     is_synced: AtomicBool,
     /// The period in which this node fails its readiness probe, because it is about to be removed.

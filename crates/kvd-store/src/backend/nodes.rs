@@ -54,6 +54,7 @@ impl Backend {
                 other => other,
             };
 
+            *locked(&self.maintenance_requested_at) = Some(Instant::now());
             match (member.leader(), &request) {
                 (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
                 (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
@@ -155,7 +156,8 @@ impl Backend {
     /// Runs this server's periodic tasks in a cluster.
     pub async fn maintain(&self, addresses: &ClientAddresses) -> Infallible {
         let Some(member) = &self.member else { pending().await };
-        tokio::join!(self.maintain_membership(member, addresses), self.keep_leaders_reachable(member)).0
+        let membership = self.maintain_membership(member, addresses);
+        tokio::join!(membership, self.keep_leaders_reachable(member), self.keep_leader_in_zone(member)).0
     }
 
     /// Transfers each leadership of this server to a member that more members can reach, whenever there is one.

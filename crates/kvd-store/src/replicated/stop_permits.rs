@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use kvd_rest::body::{HealthAlarm, HealthAnswer};
 
 /// How long a permit excludes other members. By then, the health shows that its member has stopped.
-const PERMIT: Duration = Duration::from_secs(10);
+pub(crate) const PERMIT: Duration = Duration::from_secs(10);
 
 /// How long a member counts as waiting after its last request.
 const WAITING: Duration = Duration::from_secs(3);
 
 /// The alarms that do not affect a quorum.
-const HARMLESS: [&str; 2] = ["settings-differ", HealthAlarm::ZONE_QUORUM];
+const HARMLESS: [&str; 3] = ["settings-differ", HealthAlarm::ZONE_QUORUM, HealthAlarm::LEADER_ZONE];
 
 #[derive(Default)]
 pub(crate) struct StopPermits {
