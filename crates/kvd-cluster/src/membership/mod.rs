@@ -28,7 +28,7 @@ use tracing::info;
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::error::{ClusterError, refused};
 use crate::membership::joining::{CATCHING_UP, NOT_LISTED, ask_leader};
-use crate::protocol::control::{ControlEntry, LEVEL, Peer};
+use crate::protocol::control::{ControlEntry, LEVEL, LogPosition, Peer};
 use crate::protocol::types::{LogId, Proposal, Types};
 use crate::protocol::wire::{Enter, PeerRequest, ResponseBody};
 
@@ -199,6 +199,16 @@ impl Cluster {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await.map(drop)
     }
 
+    /// Waits until a new leader has applied an entry of its term, before which Raft refuses to change the members.
+    async fn wait_first_entry(&self) {
+        let may_proceed = |metrics: &RaftMetrics<Types>| {
+            let applied_term = metrics.last_applied.as_ref().map(|applied| LogPosition::from(applied).term);
+            applied_term == Some(metrics.current_term) || !metrics.state.is_leader()
+        };
+        // If Raft has stopped, the change reports that.
+        let _ = self.raft.wait(None).metrics(may_proceed, "the leader has applied its first entry").await;
+    }
+
     /// Commits a membership change and returns the index of its last log entry. Only one change runs at a time.
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<u64, ClusterError> {
         // Check leadership first, because openraft logs an error if a follower attempts a membership change.
@@ -208,6 +218,7 @@ impl Cluster {
 
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
+            self.wait_first_entry().await;
             // After two steps of a change, a quorum might include no member that has backed a lease.
             let _pause = self.pause_leases().await;
             self.heartbeats.prepare_write().await;
