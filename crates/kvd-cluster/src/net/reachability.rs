@@ -114,6 +114,11 @@ impl View {
         self.links.values().filter(|link| link.both_ways == LinkState::Broken).count()
     }
 
+    /// Returns whether this member has more steady links than `other` has unbroken ones.
+    fn is_better_than(&self, other: &View) -> bool {
+        self.count(LinkState::Steady, other) > other.count(LinkState::Doubtful, self)
+    }
+
     /// Returns the number of links that are at least in `state` in both directions, among those to the members that `other` links
     /// to as well. Members learn of a change of the membership at different times.
     fn count(&self, state: LinkState, other: &View) -> usize {
@@ -225,9 +230,9 @@ impl Reachability {
     /// Returns the views of the members that have working links to more members than this one, the best first.
     pub(crate) fn better_members(&self) -> Vec<&View> {
         let own = self.view();
-        let is_better = |other: &&View| other.count(LinkState::Steady, &own) > own.count(LinkState::Doubtful, other);
+        let views = self.neighbours.values().filter_map(Neighbour::view);
 
-        let mut better: Vec<&View> = self.neighbours.values().filter_map(Neighbour::view).filter(is_better).collect();
+        let mut better: Vec<&View> = views.filter(|other| other.is_better_than(&own)).collect();
         better.sort_by_key(|other| other.broken_count());
         better
     }
@@ -237,10 +242,9 @@ impl Reachability {
         !self.better_members().is_empty()
     }
 
-    /// Returns whether a member has more broken links than this one, so that it should not get the leadership.
+    /// Returns whether a member has working links to fewer members than this one, so that it should not get the leadership.
     pub(crate) fn is_worse(&self, address: &str) -> bool {
-        let broken_count = self.view_of(address).map_or(0, View::broken_count);
-        broken_count > 0 && broken_count > self.view().broken_count()
+        self.view_of(address).is_some_and(|other| self.view().is_better_than(other))
     }
 }
 
