@@ -225,11 +225,11 @@ async fn events_after_an_outage(server: &mut Server, count: usize) -> Vec<String
     server.stop();
     server.restart();
     set(server, "w{a}early", 1).await;
-    set(server, "w{b}early", 1).await;
     for _ in 0..4 {
         set(server, "{a}filler", 1 << 20).await;
     }
     set(server, "w{a}late", 1).await;
+    set(server, "w{b}late", 1).await;
     relay.redirect(server.address());
 
     let mut events = Vec::new();
@@ -242,7 +242,7 @@ async fn events_after_an_outage(server: &mut Server, count: usize) -> Vec<String
 #[tokio::test]
 async fn cluster_reports_a_gap_through_a_follower() {
     let mut nodes = Nodes::unpartitioned_with(3, &SHORT_RETENTION);
-    assert_eq!(events_after_an_outage(&mut nodes[2], 2).await, ["gap", "w{a}late"]);
+    assert_eq!(events_after_an_outage(&mut nodes[2], 3).await, ["gap", "w{a}late", "w{b}late"]);
 }
 
 #[tokio::test]
@@ -250,7 +250,7 @@ async fn cluster_reports_a_gap_only_in_its_partition() {
     let mut nodes = Nodes::start_with(2, 1, &SHORT_RETENTION);
     let mut events = events_after_an_outage(&mut nodes[0], 3).await;
     events.sort();
-    assert_eq!(events, ["gap", "w{a}late", "w{b}early"]);
+    assert_eq!(events, ["gap", "w{a}late", "w{b}late"]);
 }
 
 /// Opens every kind of stream at the first node, which has founded the cluster, and then sends that node a signal.

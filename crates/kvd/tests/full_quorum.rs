@@ -179,6 +179,7 @@ fn writes_are_refused_when_they_fill_the_followers() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn writes_are_refused_when_another_file_fills_a_shared_disk() {
     check_shared_disk(None, Cause::OtherFile, SMALL_BYTES);
 }
@@ -189,6 +190,7 @@ fn writes_are_refused_when_they_fill_a_shared_disk() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn partitions_refuse_writes_when_another_file_fills_two_nodes() {
     check_full_followers(Some(4), Cause::OtherFile, SMALL_BYTES);
 }

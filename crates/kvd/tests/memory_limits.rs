@@ -112,7 +112,8 @@ fn one_queue_can_use_the_memory_of_its_node() {
 
     let pushes = (0..1_000).map(|_| connection.command(&["RPUSH", "queue", &job]));
     let pushed = pushes.take_while(|reply| matches!(reply, RespReply::Integer(_))).count();
-    assert!((180..=205).contains(&pushed), "{pushed} jobs fit");
+    // The changes that the node retains for watches take an eighth of the memory.
+    assert!((165..=185).contains(&pushed), "{pushed} jobs fit");
 }
 
 #[test]

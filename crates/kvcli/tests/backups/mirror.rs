@@ -373,7 +373,8 @@ fn burst_causes_another_copy(retain_bytes: &str, kilobytes: usize) -> bool {
     }
     let stats: Value = serde_json::from_str(&operator.ok(&from, "stats --json")).unwrap();
     let retained_bytes = stats["watch"]["retained_bytes"].as_u64().unwrap();
-    assert!(retained_bytes < (6 << 20) + 50_000, "{retained_bytes} bytes exceed an eighth of memory.max");
+    // The feeds can exceed their budget by one commit.
+    assert!(retained_bytes < (6 << 20) + 120_000, "{retained_bytes} bytes exceed an eighth of memory.max");
 
     let log = operator.path("mirror.log");
     let mut command = operator.mirror_command(&format!("run --from {from} --to {to}"));
