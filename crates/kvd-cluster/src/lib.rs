@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `host/` | The connections, the timer and the heartbeats that the replicas of a node share |
 //! | `start` | Starts a member |
+//! | `member_log` | The engine's interface to the replicated log |
 //! | `operations/` | Requests of other members, leadership transfers, catching up and log compaction |
 //! | `placement/` | Replica moves, zones and client addresses |
 //! | `health/` | Alarms, probes of the links, and the task that repairs the group |
@@ -39,6 +40,7 @@ mod health;
 mod host;
 mod leases;
 mod log;
+mod member_log;
 mod membership;
 mod net;
 mod offline;

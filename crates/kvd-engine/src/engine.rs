@@ -7,6 +7,7 @@ use kvd_types::{Cursor, Database, Epoch, Error, Key, Now, Revision};
 
 use crate::command::read;
 use crate::command::read::Found;
+use crate::commit::change_feed::watch_bytes;
 use crate::commit::queue::{Batch, Queue};
 use crate::commit::sequencer::EarlierGroups;
 use crate::commit::waiting::Halt;
@@ -14,7 +15,7 @@ use crate::index::{Index, Newest};
 use crate::memory::policy::MemoryPolicy;
 use crate::memory::{expire, maintenance};
 use crate::stats::{DatabaseTotals, Stats};
-use crate::store::{Engine, Worker, watch_bytes};
+use crate::store::{Engine, Worker};
 use crate::sync::Ordering;
 use crate::txn::interactive::{Update, View};
 

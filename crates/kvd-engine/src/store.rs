@@ -13,7 +13,7 @@ use crate::command::allowance::Allowance;
 use crate::command::counts::CountsId;
 use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
-use crate::commit::change_feed::ChangeFeed;
+use crate::commit::change_feed::{ChangeFeed, watch_bytes};
 use crate::commit::history_range::History;
 use crate::commit::position::Position;
 use crate::commit::queue::{LaneWriter, Mark};
@@ -35,9 +35,6 @@ use crate::memory::refusal::LastRefusal;
 use crate::memory::unsettled::GcQueues;
 use crate::stats::{Counters, Registry};
 use crate::sync::{AtomicBool, Ordering};
-
-/// Commits retained for watches may use at most the memory limit divided by this value.
-const WATCH_SHARE: u64 = 8;
 
 /// A thread-safe in-memory key-value store. Clones refer to the same store.
 #[derive(Clone)]
@@ -352,11 +349,6 @@ impl Engine {
     pub(crate) fn journal(&self) -> &Journal {
         self.parts().durable.get().expect("the store was opened without a journal")
     }
-}
-
-/// Returns the size of the change feed: `wanted`, capped at its share of the memory limit.
-pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
-    wanted.min(memory_bytes_max / WATCH_SHARE)
 }
 
 impl EngineState {

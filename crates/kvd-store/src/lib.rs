@@ -115,7 +115,7 @@ pub use self::replicated::bootstrap::{init_cluster, recover_cluster};
 pub use self::replicated::cluster_secret::links as cluster_links;
 pub use self::replicated::departure::{Departure, End};
 pub use self::replicated::formation::probe;
-pub use self::replicated::forwarding::Destination;
+pub use self::replicated::leader_pool::Destination;
 pub use self::replicated::leader_stream::LeaderStream;
 pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
 pub use self::replicated::rejoin::{is_rejoining, may_succeed_later, resume_rejoin};

@@ -99,7 +99,8 @@ fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: 
     let value = "x".repeat(value_bytes);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (server, value) = (&nodes[writer % 3], &value);
+            let server = &nodes[writer % 3];
+            let value = &value;
             scope.spawn(move || write_until_refused(server, writer, value));
         }
     });

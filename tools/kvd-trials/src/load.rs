@@ -344,8 +344,8 @@ async fn wait_until_due(due: Instant) -> Instant {
     Instant::now()
 }
 
-/// Writes `keys` in turn through each member, and repeats a write that fails or exceeds a short timeout. Returns the times of each
-/// member's successful responses relative to the start.
+/// Writes `keys` in turn through each member, and repeats a write that fails or exceeds a short timeout. Returns the times of
+/// each member's successful responses relative to the start.
 pub(crate) fn answers(system: System, members: &[Ipv4Addr], keys: &[String], ended: &AtomicBool) -> Vec<Vec<Duration>> {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let start = Instant::now();

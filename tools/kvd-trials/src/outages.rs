@@ -57,7 +57,7 @@ const FAULTS: [Fault; 7] = [
     }),
 ];
 
-/// What the clients of all members have seen during one fault.
+/// The effect of one fault on the clients of all members.
 struct Outage {
     /// The number of members that accept writes at the end.
     serving: usize,

@@ -171,7 +171,7 @@ impl Timekeeper {
         released.await;
     }
 
-    /// Advances the store's clock. Returns the time that it would show without its limit, and that limit, or `None` on a follower.
+    /// Advances the store's clock. Returns its time without the limit, and that limit, or `None` on a follower.
     pub(crate) fn leader_times(&self) -> Option<(u64, u64)> {
         let mut state = self.state();
         self.advance(&mut state);

@@ -83,6 +83,11 @@ impl Cluster {
         Some(problem("snapshot-failed", format!("the member cannot download the leader's snapshot: {failure}")))
     }
 
+    /// Returns whether this follower has missed two of the leader's heartbeats in a row.
+    pub fn has_missed_heartbeats(&self) -> bool {
+        self.leader_contact.has_missed_heartbeats()
+    }
+
     /// Returns what this member reports to the leader.
     pub(crate) fn status(&self) -> Status {
         let settings = self.shared_settings.lock().unwrap_or_else(PoisonError::into_inner).clone();

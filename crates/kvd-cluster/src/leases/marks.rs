@@ -1,4 +1,4 @@
-//! What a holder has acknowledged but may not have applied: the keys that those entries change, and how far they let the
+//! The entries that a holder has acknowledged but may not have applied: the keys that they change, and how far they let the
 //! leader's clock advance.
 
 use std::sync::OnceLock;

@@ -45,8 +45,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long sent data may remain unacknowledged by the remote host before a pooled connection is closed.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The TCP keepalive of a connection that carries no Raft messages. It closes the connection 18 seconds after the last response of
-/// the remote host, so that a forwarded request ends in time.
+/// The TCP keepalive of a connection that carries no Raft messages. It closes the connection 18 seconds after the last response
+/// of the remote host, so that a forwarded request ends in time.
 pub const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(8)).with_interval(Duration::from_secs(2)).with_retries(5);
 

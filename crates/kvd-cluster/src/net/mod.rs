@@ -8,6 +8,7 @@
 //! | `peer_pool` | One connection for each member and kind of request |
 //! | `peer_server` | The other end of those connections |
 //! | `peers` | Sends requests, and records what the responses reveal |
+//! | `quorum_space` | Limits commits to the followers' disk space |
 //! | `reachability` | Which members can reach each other |
 //! | `relay` | Connections through a third member |
 //! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
@@ -20,6 +21,7 @@ pub(crate) mod network;
 pub(crate) mod peer_pool;
 pub(crate) mod peer_server;
 pub(crate) mod peers;
+pub(crate) mod quorum_space;
 pub(crate) mod reachability;
 pub(crate) mod relay;
 pub mod rpc;

@@ -22,12 +22,12 @@ use openraft::type_config::alias::SnapshotOf;
 
 use crate::log::Log;
 use crate::net::peers::{Kind, Peers};
+use crate::net::quorum_space::QuorumSpace;
 use crate::protocol::control::{LogPosition, Peer, WireVote};
 use crate::protocol::types::{Types, Vote, payload_bytes};
 use crate::protocol::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
 use crate::raft::applier::LogApplier;
 use crate::raft::machine::SnapshotSource;
-use crate::raft::quorum_space::QuorumSpace;
 use crate::runtime::load::Load;
 use crate::runtime::offload::offload_if_large;
 

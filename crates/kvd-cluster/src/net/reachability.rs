@@ -37,7 +37,7 @@ impl Successes {
     }
 }
 
-/// What this member knows about another one.
+/// This member's knowledge of another one.
 struct Neighbour {
     /// New connections to it.
     opened: Successes,

@@ -7,6 +7,7 @@
 //! | `changes` | Leadership transfers, and changes of replicated entries and of the placement |
 //! | `compaction` | Log compaction |
 //! | `forwarded` | Confines the changes of a forwarded request to its term |
+//! | `leases` | Pauses the read leases, and reports on them |
 //! | `read_quorum` | Confirms reads without a lock |
 //! | `records` | The records of cross-partition writes |
 //! | `requests` | Handles the requests of other members |
@@ -16,6 +17,7 @@ mod catch_up;
 mod changes;
 mod compaction;
 pub(crate) mod forwarded;
+mod leases;
 pub(crate) mod read_quorum;
 pub(crate) mod records;
 pub(crate) mod requests;

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 
 use crate::protocol::control::LogPosition;
 use crate::protocol::wire::{DiskShortage, LogSpace, Status};
-use crate::raft::quorum_space::Credit;
 
 #[derive(Default)]
 pub(crate) struct Followers {
@@ -43,6 +42,17 @@ pub(crate) struct Follower {
     pub(crate) space: Option<LogSpace>,
     /// The follower's credit, and the arrival time of its report.
     pub(crate) credit: Option<(Instant, Credit)>,
+}
+
+/// The limits up to which one follower can store commits. See `net::quorum_space`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Credit {
+    /// The end of the follower's log.
+    pub(crate) position: u64,
+    pub(crate) write_limit: u64,
+    pub(crate) delete_limit: u64,
+    pub(crate) is_full: bool,
+    pub(crate) is_stuck: bool,
 }
 
 impl Follower {

@@ -57,15 +57,12 @@ impl LeaderContact {
         self.origin.elapsed().saturating_sub(Duration::from_millis(self.after_ms.load(Ordering::Relaxed)))
     }
 
+    pub(crate) fn has_missed_heartbeats(&self) -> bool {
+        self.silence() > self.election_timeout * 2 / 5
+    }
+
     fn is_stale(&self) -> bool {
         self.silence() > 2 * self.election_timeout
-    }
-}
-
-impl crate::Cluster {
-    /// Returns whether this follower has missed two of the leader's heartbeats in a row.
-    pub fn has_missed_heartbeats(&self) -> bool {
-        self.leader_contact.silence() > self.leader_contact.election_timeout * 2 / 5
     }
 }
 

@@ -10,9 +10,7 @@
 //! | `leader` | Tracks the current leader |
 //! | `levels` | Negotiates the feature level |
 //! | `machine` | openraft's state machine |
-//! | `member_log` | The engine's interface to the replicated log |
 //! | `proposer` | Proposes the leader's commits in overlapping batches |
-//! | `quorum_space` | Limits commits to the followers' disk space |
 
 pub(crate) mod applier;
 mod checksums;
@@ -22,6 +20,4 @@ pub(crate) mod heartbeats;
 pub(crate) mod leader;
 pub(crate) mod levels;
 pub(crate) mod machine;
-pub(crate) mod member_log;
 pub(crate) mod proposer;
-pub(crate) mod quorum_space;

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use kvd_engine::{Engine, Worker};
 use kvd_failpoints::failpoint;
@@ -18,9 +17,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{ReadContext, Reads};
-use crate::cluster::Cluster;
 use crate::error::ClusterError;
-use crate::leases::{DURATION, LeasePause, Marks, USABLE};
+use crate::leases::{DURATION, Marks, USABLE};
 use crate::net::peers::Kind;
 use crate::protocol::wire::{LeaseGrant, PeerRequest, ResponseBody, TermReport};
 
@@ -98,27 +96,6 @@ impl Reads {
         let counts = &COUNTS[self.thread % COUNTS.len()];
         let counted = if is_covered { &counts.covered } else { &counts.other };
         counted.fetch_add(count as u64, Ordering::Relaxed); // Relaxed: the counts are only statistics
-    }
-}
-
-impl Cluster {
-    /// Ends all leases, which takes up to 300 ms. A transfer of the leadership must begin with this, because the next leader
-    /// would otherwise wait for them while requests are held back.
-    pub fn pause_leases(&self) -> BoxFuture<'_, LeasePause> {
-        Box::pin(self.applier.leases.promises.pause())
-    }
-
-    /// Returns the time from which a follower counts a remaining TTL, so that a read under a lease never reports too much.
-    #[inline]
-    pub fn time_for_ttls(&self, own: Now) -> Now {
-        Now::at(self.applier.leases.marks.leader_time_ms().max(own.wall_ms()))
-    }
-
-    /// Returns how long this member's writes have waited for the lease of each other member, in total.
-    pub fn lease_waits(&self) -> Vec<(u64, Duration)> {
-        let members = self.applier.members();
-        let others = members.ids().filter(|id| *id != self.id());
-        others.map(|id| (id, self.applier.leases.holders.waited_for(id))).collect()
     }
 }
 

@@ -64,7 +64,7 @@ enum Setup {
     ReadLeases(u64),
 }
 
-/// What the clients of a run have achieved.
+/// The successful operations of a run.
 struct Tally {
     acknowledged: usize,
     leased_reads: u64,

@@ -14,7 +14,7 @@ use crate::members::time::{pass, until};
 /// An election timeout with which the next leader is elected while the leases of the previous one last.
 const HASTY_ELECTION: Duration = Duration::from_millis(90);
 
-/// How long a situation is repeated until it shows a bug. Each depends on a window of about 100 ms, which a busy machine can miss.
+/// How long a situation is repeated until it shows a bug. Each needs a window of about 100 ms, which a busy machine can miss.
 const SEARCH_MAX: Duration = Duration::from_secs(90);
 
 const ONE_WAY: Duration = Duration::from_millis(30);

@@ -145,6 +145,14 @@ impl FeedState {
     }
 }
 
+/// Commits retained for watches may use at most the memory limit divided by this value.
+const WATCH_SHARE: u64 = 8;
+
+/// Returns the size of the change feed: `wanted`, capped at its share of the memory limit.
+pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
+    wanted.min(memory_bytes_max / WATCH_SHARE)
+}
+
 impl ChangeFeed {
     pub(crate) fn new(bytes_min: u64, shared_budget: Option<Arc<SharedBudget>>) -> ChangeFeed {
         ChangeFeed {

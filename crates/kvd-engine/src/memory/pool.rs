@@ -17,9 +17,8 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::commit::change_feed::SharedBudget;
+use crate::commit::change_feed::{SharedBudget, watch_bytes};
 use crate::memory::buffers::Buffers;
-use crate::store;
 
 /// A store publishes its size once that has changed by this many bytes, so that small writes share no cache line.
 const PUBLISHED_STEP_BYTES: u64 = 4 << 10;
@@ -76,7 +75,7 @@ impl MemoryPool {
 
     pub fn set_limit(&self, bytes_max: u64) {
         self.shared.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
-        self.shared.watch_budget.set_bytes_min(store::watch_bytes(self.shared.watch_bytes, bytes_max));
+        self.shared.watch_budget.set_bytes_min(watch_bytes(self.shared.watch_bytes, bytes_max));
     }
 
     /// Describes the other nodes to the stores that evict. These stores reserve `buffer_bytes`, the largest buffers of any node.

@@ -316,8 +316,9 @@ impl ConnectionTimer {
         self.unauthenticated_since.get().is_none() && !self.is_unverified.get()
     }
 
-    /// Returns whether the connection may serve another proxied client, after its previous one has left. Nobody must still be able
-    /// to abort it on behalf of that client. An unauthenticated client's connection closes, so that such clients stay in their share.
+    /// Returns whether the connection may serve another proxied client, after its previous one has left. Nobody must still be
+    /// able to abort it on behalf of that client. An unauthenticated client's connection closes, so that such clients stay in
+    /// their share.
     pub(crate) fn is_reusable(&self) -> bool {
         let is_abortable = self.abort_handle.get().is_some_and(|handle| Arc::strong_count(handle) > 1);
         let has_misbehaved = self.is_closing.get() || self.has_discarded_input.get();

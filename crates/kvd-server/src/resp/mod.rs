@@ -4,6 +4,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `connection`, `proxy` | The I/O loop of a client, and proxying from a follower to the leader |
+//! | `rediscovery` | Making a Sentinel client find the next leader |
 //! | `socket` | A client's socket, with the backlog of a long pipeline |
 //! | `batch` | Running the requests that a node has forwarded to a partition |
 //! | `http`, `subscriber` | Running the commands of a request to `/v1/redis`, and the subscriptions of an HTTP client |
@@ -41,6 +42,7 @@ mod pages;
 mod pipeline;
 mod planning;
 mod proxy;
+mod rediscovery;
 mod route;
 mod scripts;
 mod service;

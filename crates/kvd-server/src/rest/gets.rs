@@ -92,7 +92,7 @@ pub(super) async fn serve<'a>(
                 sent = answered;
                 held = HeldGets::begin(store);
             }
-            // The lease does not cover the next keys, or this member has just lost the leadership. The buffered responses go first.
+            // The lease does not cover the next keys, or the leadership has just ended. The buffered responses go first.
             NextInput::Late if answered > 0 => break NextInput::Other,
             NextInput::Late if lease.take().is_some() => is_newest = false,
             NextInput::Late => match catch_up(output).await {

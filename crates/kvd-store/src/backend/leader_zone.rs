@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use kvd_cluster::Cluster;
+use kvd_config::Config;
 use kvd_rest::body::HealthAlarm;
 use tracing::{info, warn};
 
-use super::Backend;
 use crate::error::StoreError;
 use crate::replicated::member::Member;
 use crate::replicated::stop_permits::PERMIT;
@@ -28,15 +29,25 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The time without a loss after which the delay is reset, in election timeouts. It must exceed the longest delay.
 const RESET_TIMEOUTS: u32 = 1_800;
 
-impl Backend {
+/// The setting `cluster.leader_zone`, as it applies to this server.
+pub(super) struct LeaderZone<'a> {
+    pub(super) config: &'a Config,
+    pub(super) is_partitioned: bool,
+}
+
+impl LeaderZone<'_> {
     /// Returns the preferred zone, if there is one and it applies. The leaders of partitions are spread over all nodes instead.
-    fn leader_zone(&self) -> Option<&str> {
-        Some(&*self.config.cluster.leader_zone).filter(|zone| !zone.is_empty() && !self.is_partitioned())
+    fn preferred(&self) -> Option<&str> {
+        Some(&*self.config.cluster.leader_zone).filter(|zone| !zone.is_empty() && !self.is_partitioned)
     }
 
     /// Transfers the leadership to the preferred zone whenever this member has it outside that zone.
-    pub(super) async fn keep_leader_in_zone(&self, member: &Member) -> Infallible {
-        let Some(zone) = self.leader_zone().filter(|zone| *zone != self.config.cluster.zone) else { pending().await };
+    pub(super) async fn maintain(
+        &self,
+        member: &Member,
+        maintenance_requested_at: &Mutex<Option<Instant>>,
+    ) -> Infallible {
+        let Some(zone) = self.preferred().filter(|zone| *zone != self.config.cluster.zone) else { pending().await };
         let cluster = member.cluster();
         let mut ticks = every(cluster.election_timeout() / 2);
         let mut schedule = Schedule::new(cluster.election_timeout());
@@ -48,7 +59,7 @@ impl Backend {
             }
 
             // A drain or a shrink may be about to take away the next leader, and a transfer would delay it.
-            let is_in_maintenance = locked(&self.maintenance_requested_at).is_some_and(|at| at.elapsed() < PERMIT);
+            let is_in_maintenance = locked(maintenance_requested_at).is_some_and(|at| at.elapsed() < PERMIT);
             let may_transfer = !is_in_maintenance && !member.is_forming();
             let candidates = if may_transfer { cluster.healthy_voters_in(zone) } else { Vec::new() };
             let followers = candidates.iter().filter(|voter| !voter.is_leader).map(|voter| voter.id);
@@ -62,8 +73,8 @@ impl Backend {
     }
 
     /// Refuses an operator's transfer to member `id` if the leadership would return to the preferred zone by itself.
-    pub(super) fn check_leader_zone(&self, cluster: &Cluster, id: u64) -> Result<(), StoreError> {
-        let Some(zone) = self.leader_zone().filter(|zone| !is_in_zone(cluster, id, zone)) else { return Ok(()) };
+    pub(super) fn check_transfer(&self, cluster: &Cluster, id: u64) -> Result<(), StoreError> {
+        let Some(zone) = self.preferred().filter(|zone| !is_in_zone(cluster, id, zone)) else { return Ok(()) };
         let Some(voter) = cluster.healthy_voters_in(zone).pop() else { return Ok(()) };
 
         Err(StoreError::MembersUnchanged(format!(
@@ -75,9 +86,9 @@ impl Backend {
     }
 
     /// Returns an alarm if the preferred zone cannot be applied. `zones` has the zone of each member.
-    pub(super) fn leader_zone_alarm(&self, zones: &BTreeMap<u64, String>) -> Option<HealthAlarm> {
+    pub(super) fn alarm(&self, zones: &BTreeMap<u64, String>) -> Option<HealthAlarm> {
         let zone = &self.config.cluster.leader_zone;
-        let detail = match self.leader_zone() {
+        let detail = match self.preferred() {
             None if zone.is_empty() => return None,
             None => "cluster.leader_zone has no effect with partitions, whose leaders are spread over all nodes. Remove the \
                      setting."

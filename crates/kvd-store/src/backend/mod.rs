@@ -52,6 +52,10 @@ pub struct Backend {
 }
 
 impl Backend {
+    fn leader_zone(&self) -> leader_zone::LeaderZone<'_> {
+        leader_zone::LeaderZone { config: &self.config, is_partitioned: self.is_partitioned() }
+    }
+
     /// Returns this server's member of the cluster or of the node group, or `None` on a standalone server.
     #[inline]
     pub fn member(&self) -> Option<&Arc<Member>> {

@@ -157,7 +157,9 @@ impl Backend {
     pub async fn maintain(&self, addresses: &ClientAddresses) -> Infallible {
         let Some(member) = &self.member else { pending().await };
         let membership = self.maintain_membership(member, addresses);
-        tokio::join!(membership, self.keep_leaders_reachable(member), self.keep_leader_in_zone(member)).0
+        let leader_zone = self.leader_zone();
+        let zone = leader_zone.maintain(member, &self.maintenance_requested_at);
+        tokio::join!(membership, self.keep_leaders_reachable(member), zone).0
     }
 
     /// Transfers each leadership of this server to a member that more members can reach, whenever there is one.

@@ -72,7 +72,7 @@ impl Backend {
             let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
             let placement = self.node.iter().flat_map(|node| node.layout().placement.clone());
             groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(placement)));
-            groups[0].alarms.extend(self.leader_zone_alarm(&zones));
+            groups[0].alarms.extend(self.leader_zone().alarm(&zones));
 
             let mut health = combine_health(groups);
             for (member, zone) in zones {
@@ -105,7 +105,7 @@ impl Backend {
     pub fn transfer_to(&self, id: u64) -> LocalBoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             let member = changes::find_member(self.member.as_deref(), id)?;
-            self.check_leader_zone(member.cluster(), id)?;
+            self.leader_zone().check_transfer(member.cluster(), id)?;
             changes::transfer_to(Some(member), id).await
         })
     }

@@ -4,28 +4,18 @@
 //! carries the follower's term, and never starts in a later one. `kvd-cluster/tests/forwarding` has a model. Changes of
 //! anything but keys are checked when Raft appends them (see [`kvd_cluster::Cluster::confine`]).
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use kvd_cluster::{Client, Leader, Peer, Purpose};
-use tracing::warn;
 
+use super::leader_pool::Destination;
 use super::leader_stream::{LeaderStream, prepare};
 use super::member::{LEADER_TIMEOUT, Member};
 use crate::error::StoreError;
-use crate::util::locked;
 
 const CANNOT_CONNECT: &str = "cannot connect to the leader";
-
-/// The leader to which a client's requests are forwarded.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Destination {
-    pub peer: Peer,
-    /// The term that the requests carry.
-    pub term: u64,
-}
 
 /// Wraps a client in the [`Purpose`] for its protocol.
 type PurposeOf = fn(Client) -> Purpose;
@@ -100,13 +90,6 @@ impl Member {
 
         let sessions = connected.inspect_err(|error| self.warn_of_connection(&destination.peer, CANNOT_CONNECT, error));
         Some((destination.clone(), LeaderStream::new(self, destination, sessions.ok()?)))
-    }
-
-    /// Logs the failure of a connection to the leader, unless another one has been logged within the last minute.
-    pub(super) fn warn_of_connection(&self, leader: &Peer, event: &str, error: &io::Error) {
-        if let Some(times) = locked(&self.connection_failures).add(Instant::now()) {
-            warn!(%error, leader = leader.address, times, "{event}: forwarded requests can wait or fail");
-        }
     }
 
     /// Returns whether a connection to `destination` can carry further requests.

@@ -7,17 +7,15 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use kvd_cluster::{KEEPALIVE, Outgoing, Purpose, Sessions};
+use kvd_cluster::{KEEPALIVE, Outgoing, Peer, Purpose, Sessions};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::forwarding::Destination;
-use super::member::Member;
 use crate::util::locked;
 
 /// The limits on the number of idle connections, and on the time for which each is kept.
@@ -25,6 +23,14 @@ const IDLE_MAX: usize = 512;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const IDLE_KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(1));
+
+/// The leader to which a client's requests are forwarded.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Destination {
+    pub peer: Peer,
+    /// The term that the requests carry.
+    pub term: u64,
+}
 
 /// The idle connections, oldest first.
 #[derive(Default)]
@@ -34,7 +40,7 @@ struct Idle {
     destination: Destination,
     sessions: Box<Sessions<Outgoing>>,
     /// Closed when the connection expires. Dropping it ends the task that waits for that.
-    lease: oneshot::Sender<()>,
+    expiry: oneshot::Sender<()>,
 }
 
 impl LeaderPool {
@@ -50,35 +56,35 @@ impl LeaderPool {
             }
         }
     }
-}
 
-/// Ends a connection's session, and keeps the connection until it is taken, it expires or the leader changes.
-pub(super) async fn recycle(
-    member: Arc<Member>,
-    destination: Destination,
-    mut sessions: Box<Sessions<Outgoing>>,
-) -> io::Result<()> {
-    sessions.finish().await?;
-    sessions.wait_ready().await?;
-    SockRef::from(sessions.get_ref().get_ref().0).set_tcp_keepalive(&IDLE_KEEPALIVE)?;
+    /// Ends a connection's session, and keeps the connection until it is taken, it expires or the leader changes.
+    pub(super) async fn recycle(
+        &self,
+        destination: Destination,
+        mut sessions: Box<Sessions<Outgoing>>,
+        leader_changed: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        sessions.finish().await?;
+        sessions.wait_ready().await?;
+        SockRef::from(sessions.get_ref().get_ref().0).set_tcp_keepalive(&IDLE_KEEPALIVE)?;
 
-    let leader = destination.peer.clone();
-    let (lease, taken) = oneshot::channel();
-    {
-        let mut pool = locked(&member.leader_pool.0);
-        if pool.len() == IDLE_MAX {
-            pool.pop_front();
+        let (expiry, taken) = oneshot::channel();
+        {
+            let mut pool = locked(&self.0);
+            if pool.len() == IDLE_MAX {
+                pool.pop_front();
+            }
+            pool.push_back(Idle { destination, sessions, expiry });
         }
-        pool.push_back(Idle { destination, sessions, lease });
-    }
 
-    tokio::select! {
-        _ = taken => return Ok(()),
-        () = tokio::time::sleep(IDLE_TIMEOUT) => {}
-        () = member.wait_leader_change(Some(&leader)) => {}
+        tokio::select! {
+            _ = taken => return Ok(()),
+            () = tokio::time::sleep(IDLE_TIMEOUT) => {}
+            () = leader_changed => {}
+        }
+        locked(&self.0).retain(|idle| !idle.expiry.is_closed());
+        Ok(())
     }
-    locked(&member.leader_pool.0).retain(|idle| !idle.lease.is_closed());
-    Ok(())
 }
 
 /// Checks an idle connection, moves it to this thread's runtime, and begins a session.

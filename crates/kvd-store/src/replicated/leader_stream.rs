@@ -8,18 +8,17 @@ use std::os::fd::AsRawFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kvd_cluster::{Outgoing, READ_AHEAD_BYTES_MAX, Sessions};
+use kvd_cluster::{Outgoing, Peer, READ_AHEAD_BYTES_MAX, Sessions};
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::time::Interval;
-use tracing::debug;
+use tracing::{debug, warn};
 
-use super::forwarding::Destination;
-use super::leader_pool::recycle;
+use super::leader_pool::Destination;
 use super::member::Member;
-use crate::util::every;
+use crate::util::{every, locked};
 
 /// How long the leader's host may be silent while data is unacknowledged, and how often that is checked.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -51,6 +50,15 @@ pub(super) fn prepare(stream: Outgoing) -> io::Result<Box<Sessions<Outgoing>>> {
         socket.set_zero_linger()?;
     }
     Ok(Box::new(Sessions::new(stream, is_reusable)))
+}
+
+impl Member {
+    /// Logs the failure of a connection to the leader, unless another one has been logged within the last minute.
+    pub(super) fn warn_of_connection(&self, leader: &Peer, event: &str, error: &io::Error) {
+        if let Some(times) = locked(&self.connection_failures).add(Instant::now()) {
+            warn!(%error, leader = leader.address, times, "{event}: forwarded requests can wait or fail");
+        }
+    }
 }
 
 impl LeaderStream {
@@ -176,9 +184,11 @@ impl Drop for LeaderStream {
         };
         let Ok(runtime) = Handle::try_current() else { return };
 
-        let recycling = recycle(Arc::clone(&self.member), self.destination.clone(), sessions);
+        let member = Arc::clone(&self.member);
+        let destination = self.destination.clone();
         runtime.spawn(async move {
-            if let Err(error) = recycling.await {
+            let leader_changed = member.wait_leader_change(Some(&destination.peer));
+            if let Err(error) = member.leader_pool.recycle(destination.clone(), sessions, leader_changed).await {
                 debug!(%error, "a connection to the leader cannot be reused");
             }
         });

@@ -21,7 +21,7 @@ pub(crate) mod formation;
 pub(crate) mod forwarding;
 pub(crate) mod handle;
 pub(crate) mod health;
-mod leader_pool;
+pub(crate) mod leader_pool;
 pub(crate) mod leader_stream;
 pub(crate) mod member;
 pub(crate) mod rejoin;

@@ -12,12 +12,10 @@
 //! | `transactions` | Open transactions, and procedures such as scripts |
 //! | `bulk` | Listing, watching, exporting, importing and deleting many keys |
 //! | `access_mode` | Making the store read-only |
-//! | `leases` | Reading under a lease |
-//! | `routing` | Routing and forwarding requests, and serving other nodes |
+//! | `routing` | Routing and forwarding requests, reading under a lease, and serving other nodes |
 
 mod access_mode;
 pub(crate) mod bulk;
-mod leases;
 pub(crate) mod routing;
 mod transactions;
 

@@ -80,6 +80,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ),
     ("crates/kvd-cluster/tests/members/time.rs", "polls members and simulates network delay"),
     ("crates/kvd-daemon/src/cluster/requests.rs", "waits for the delay that the operator asks for"),
+    ("crates/kvd/tests/leader_zone.rs", "shows that no transfer happens"),
     ("crates/kvd/tests/forming.rs", "polls nodes and their logs"),
     ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),

@@ -1,5 +1,5 @@
-//! A model of members that probe each other over a faulty network. It explores every set of broken directions among three and four
-//! members, and a sample among five.
+//! A model of members that probe each other over a faulty network. It explores every set of broken directions among three and
+//! four members, and a sample among five.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -9,7 +9,7 @@ use super::*;
 
 const ADDRESSES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The ticks after which every member has noticed a change, and has told the others.
+/// The ticks after which every member has noticed a change, and has reported it to the others.
 const SETTLED_TICKS: u32 = TICKS + 3;
 
 /// The connections that a fault affects.

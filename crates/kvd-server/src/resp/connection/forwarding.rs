@@ -13,8 +13,9 @@ use kvd_resp::parse::{LARGE_BYTES, Parser, Requests};
 use kvd_store::Store;
 use tokio::time::timeout;
 
-use super::{Connection, Event, rediscovery};
+use super::{Connection, Event};
 use crate::resp::proxy::{self, ConnectionState, Downstream, Handover, Proxied, Upstream};
+use crate::resp::rediscovery;
 use crate::resp::service::IoBuffers;
 
 /// The pause of a client after which its connection confirms a WATCH. An earlier confirmation would compete with that of the

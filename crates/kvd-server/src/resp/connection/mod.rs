@@ -10,7 +10,6 @@
 //! | `forwarding` | Moving the connection to the leader and back |
 //! | `lookahead` | Deciding whether a follower sends the reads of a pipeline to the leader |
 //! | `leadership` | Deciding whether the connection moves or closes when the leader changes |
-//! | `rediscovery` | Making a Sentinel client find the next leader |
 
 mod forwarding;
 mod input;
@@ -18,7 +17,6 @@ mod leadership;
 mod lookahead;
 mod output;
 mod overflow;
-pub(super) mod rediscovery;
 mod waiting;
 
 use std::future::poll_fn;
@@ -158,7 +156,7 @@ async fn serve_requests(
         session: new_session(service, info, timer, waker),
         short_reads_left: 0,
         is_bulk: false,
-        may_be_sentinel_client: rediscovery::may_be_sentinel_client(&service.worker.server, info),
+        may_be_sentinel_client: super::rediscovery::may_be_sentinel_client(&service.worker.server, info),
         mobility,
         admission: None,
         upstream: None,

@@ -37,7 +37,7 @@ pub(crate) use self::state::ConnectionState;
 use self::state::encode_request;
 use self::upstream::Opened;
 pub(crate) use self::upstream::Upstream;
-use super::connection::rediscovery;
+use super::rediscovery;
 use super::session::Session;
 use super::session::blocked::MovableRequest;
 use super::socket::Socket;

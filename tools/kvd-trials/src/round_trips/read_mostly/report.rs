@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn one_slow_read_raises_the_mean_and_only_lease_misses_a_target() {
-        let (read, write) = (Request::Read, Request::Write);
+        let read = Request::Read;
+        let write = Request::Write;
         let cell = || Cell::of(&[round(&[(read, 0), (read, 0), (read, 9), (write, 22)])], 20.0).unwrap();
         let subjects = [Subject::Lease, Subject::Local, Subject::Etcd];
         let cells = BTreeMap::from([(Subject::Lease, cell()), (Subject::Local, cell())]);

@@ -9,8 +9,8 @@ use kvd_types::Revision;
 use tokio::runtime::Handle;
 
 use crate::log::Log;
+use crate::net::quorum_space::QuorumSpace;
 use crate::raft::applier::LogApplier;
-use crate::raft::quorum_space::QuorumSpace;
 use crate::runtime::offload::offload;
 
 pub(crate) struct MemberLog {

@@ -18,20 +18,10 @@ use crate::log::Log;
 use crate::net::peers::{Kind, Peers};
 use crate::protocol::wire::{LogSpace, PeerRequest, ResponseBody};
 use crate::raft::applier::LogApplier;
+use crate::raft::followers::Credit;
 
 /// Deletes leave a follower's headroom divided by this number for entries that no client writes.
 const CONTROL_SHARE: u64 = 8;
-
-/// The limits up to which one follower can store commits.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Credit {
-    /// The end of the follower's log.
-    position: u64,
-    write_limit: u64,
-    delete_limit: u64,
-    is_full: bool,
-    is_stuck: bool,
-}
 
 /// The followers that count toward the limits.
 struct Credits {
@@ -101,7 +91,7 @@ impl QuorumSpace {
         self.peers.followers.with(id, |follower| {
             // The response to a heartbeat can arrive after the response to a later append.
             if space.is_none_or(|space| !follower.has_acknowledged(term, space.last + 1)) {
-                // Large entries in flight can leave the cache. The previous credit then still holds, because its limits are absolute.
+                // Large entries in flight can leave the cache. The previous credit still holds, as its limits are absolute.
                 let previous = follower.credit.filter(|_| is_current).map(|(_, credit)| credit);
                 follower.credit = credit.or(previous).map(|credit| (Instant::now(), credit));
             }

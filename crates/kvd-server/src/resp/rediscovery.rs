@@ -20,13 +20,13 @@ use crate::state::ServerState;
 
 /// The length of forwarded requests above which the connection stays open, because they may be only the start of a pipeline.
 /// redis-py sends a pipeline in pieces of at least 6,000 bytes.
-pub(in crate::resp) const REQUEST_BYTES_MAX: u64 = 4 << 10;
+pub(super) const REQUEST_BYTES_MAX: u64 = 4 << 10;
 
 /// How long a closed connection waits for the client to close its side.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// Returns whether a new connection may come from a Sentinel client that should follow the leader. Such a client cannot be told
-/// from others, except that it connects to the leader. With partitions, any node serves it equally well.
+/// Returns whether a new connection may come from a Sentinel client that should follow the leader. Such a client looks like
+/// any other, except that it connects to the leader. With partitions, any node serves it equally well.
 pub(super) fn may_be_sentinel_client(server: &ServerState, info: &ConnectionInfo) -> bool {
     let is_direct_tcp = !info.is_forwarded && info.address.is_some();
     server.config.sentinel.is_enabled()
@@ -45,7 +45,7 @@ pub(super) fn starts_with_data_command(requests: &[u8]) -> bool {
 }
 
 /// Sends a client's last responses together with the end of the stream.
-pub(in crate::resp) async fn send_and_close(socket: &mut Socket<'_>, responses: &[u8]) -> io::Result<()> {
+pub(super) async fn send_and_close(socket: &mut Socket<'_>, responses: &[u8]) -> io::Result<()> {
     if let Err(error) = socket.cork() {
         debug!(%error, "cannot close a connection together with its last response");
     }
