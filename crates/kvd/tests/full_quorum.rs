@@ -122,7 +122,9 @@ fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: 
     }
 
     // A member that has been left behind cannot apply the deletes before it has more space.
-    fillers.iter().for_each(|filler| fs::remove_file(filler).unwrap());
+    for filler in &fillers {
+        fs::remove_file(filler).unwrap();
+    }
     (0..3).for_each(|key| set(&mut client, key, &value));
     wait_until_healthy(&nodes[0]);
     wait_for_report(&nodes[0], "disk", false);

@@ -188,7 +188,9 @@ async fn writes_in_flight_commit_when_the_followers_fill() {
         let write_until_refused = async |writer: usize| {
             for round in 0.. {
                 if (writer, round) == (0, 3) {
-                    full.iter().for_each(|machine| group.disks[machine].set_capacity(group.disks[machine].used()));
+                    for machine in full {
+                        group.disks[machine].set_capacity(group.disks[machine].used());
+                    }
                 }
                 if let Err(error) = write(&engine, &format!("key{writer}"), &value).await {
                     return assert_matches!(error, Error::DiskFull { .. });
@@ -204,7 +206,9 @@ async fn writes_in_flight_commit_when_the_followers_fill() {
         };
         until("the report of the refusal", is_reported).await;
 
-        full.iter().for_each(|machine| group.disks[machine].set_capacity(u64::MAX / 2));
+        for machine in full {
+            group.disks[machine].set_capacity(u64::MAX / 2);
+        }
         group.become_healthy(size).await;
         group.put("afterwards", &value).await;
     }

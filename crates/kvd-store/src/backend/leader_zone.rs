@@ -10,7 +10,7 @@ use std::future::pending;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use kvd_cluster::Cluster;
+use kvd_cluster::{Cluster, MemberInfo};
 use kvd_config::Config;
 use kvd_rest::body::HealthAlarm;
 use tracing::{info, warn};
@@ -79,21 +79,26 @@ impl LeaderZone<'_> {
 
         Err(StoreError::MembersUnchanged(format!(
             "member {id} is outside the zone {zone}, to which cluster.leader_zone would return the leadership. Choose a \
-             member of that zone, such as {}, or change the setting on all members. To remove the zone's only member, stop \
-             it first",
+             member of that zone, such as {}, or change the setting and restart all members. To remove the zone's only \
+             member, stop it first",
             voter.id
         )))
     }
 
-    /// Returns an alarm if the preferred zone cannot be applied. `zones` has the zone of each member.
-    pub(super) fn alarm(&self, zones: &BTreeMap<u64, String>) -> Option<HealthAlarm> {
+    /// Returns an alarm if the preferred zone cannot be applied.
+    pub(super) fn alarm(&self, cluster: &Cluster) -> Option<HealthAlarm> {
         let zone = &self.config.cluster.leader_zone;
+        // A new member publishes its zone before its client addresses.
+        let may_have_zone = |member: &MemberInfo| {
+            cluster.client_addresses(&member.address).is_none() || is_in_zone(cluster, member.id, zone)
+        };
+
         let detail = match self.preferred() {
             None if zone.is_empty() => return None,
             None => "cluster.leader_zone has no effect with partitions, whose leaders are spread over all nodes. Remove the \
                      setting."
                 .to_owned(),
-            Some(_) if zones.values().any(|found| found == zone) => return None,
+            Some(_) if cluster.members().iter().any(may_have_zone) => return None,
             Some(_) => format!("cluster.leader_zone is {zone}, but no member has that cluster.zone. Correct either setting."),
         };
         Some(HealthAlarm::new(HealthAlarm::LEADER_ZONE, &detail))

@@ -72,7 +72,7 @@ impl Backend {
             let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
             let placement = self.node.iter().flat_map(|node| node.layout().placement.clone());
             groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(placement)));
-            groups[0].alarms.extend(self.leader_zone().alarm(&zones));
+            groups[0].alarms.extend(self.leader_zone().alarm(member.cluster()));
 
             let mut health = combine_health(groups);
             for (member, zone) in zones {
