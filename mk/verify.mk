@@ -87,8 +87,10 @@ CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB
 	$(addprefix --rtt-ms=,$(RTT_MS))
 
 # $(call opening-faults,MODE,COUNT) are the faults that most endanger batches in flight, and before them those that endanger
-# read leases. With partitions, `Lead` would transfer only the nodes' Raft group, whereas `Sigterm` transfers the leader's partitions.
-opening-faults = $(if $(filter lease,$1),UnequalDelays OldHolder OldLeader CutOneWay PauseMost Leave) \
+# read leases, or else the one-way faults. With partitions, `Lead` would transfer only the nodes' Raft group, whereas `Sigterm`
+# transfers the leader's partitions.
+one-way-faults := BlockIncoming BlockIncomingNew BlockIncomingExisting BlockOutgoing BlockOutgoingNew Bridge
+opening-faults = $(if $(filter lease,$1),UnequalDelays OldHolder OldLeader CutOneWay PauseMost Leave,$(one-way-faults)) \
 	SlowFollower $(if $(filter none,$2),Lead,Sigterm) CutOffLeader
 # $(call mode-flags,MODE,COUNT) are the flags for one word of READS and one word of PARTITIONS.
 mode-flags = --reads=$1 $(addprefix --partitions=,$(filter-out none,$2)) \
