@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import aims_report
 import driver
+import publish
 import unpipelined
 from workloads import report
 from workloads.mixes import MIX_NAMES
@@ -71,13 +72,15 @@ def unpipelined_group() -> Group:
 
 
 def aims_group() -> Group:
-    parts = driver.published("aims")
-    rows = [
-        ("REST get of 100 keys in JSON", parts["batches"], aims_report.MGET_CPU, "kvd, JSON"),
-        ("REST set of 100 keys in JSON", parts["batches"], aims_report.MSET_CPU, "kvd, JSON"),
-        ("REST PUT with an fsync before each response", parts["durable"], aims_report.DURABLE_CPU, "kvd, HTTP"),
-        ("Resident memory per key, 2 million keys", parts["memory"], aims_report.MEMORY_PER_KEY, "kvd"),
+    """Returns a bar for each published part of `make bench-aims`."""
+    parts = publish.published_aims()
+    all_rows = [
+        ("REST get of 100 keys in JSON", "batches", aims_report.MGET_CPU, "kvd, JSON"),
+        ("REST set of 100 keys in JSON", "batches", aims_report.MSET_CPU, "kvd, JSON"),
+        ("REST PUT with an fsync before each response", "durable", aims_report.DURABLE_CPU, "kvd, HTTP"),
+        ("Resident memory per key, 2 million keys", "memory", aims_report.MEMORY_PER_KEY, "kvd"),
     ]
+    rows = [(label, parts[name], metric, side) for label, name, metric, side in all_rows if name in parts]
 
     bars = [Bar(label, driver.peer_ratio(part["rows"][metric], side)) for label, part, metric, side in rows]
     return Group("Other work", [part for _, part, _, _ in rows], bars)
@@ -183,7 +186,8 @@ def main() -> None:
     commands = driver.published("commands")
     groups = [unpipelined_group(), commands_group(commands["commands"]), mixes_group(commands["mixes"]), aims_group()]
 
-    (ROOT / "docs/benchmarks.svg").write_text(draw(groups), encoding="utf-8")
+    chart = draw([group for group in groups if group.bars])
+    (ROOT / "docs/benchmarks.svg").write_text(chart, encoding="utf-8")
 
 
 if __name__ == "__main__":

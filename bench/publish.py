@@ -30,16 +30,30 @@ UNPIPELINED_HEAD = """\
 
 
 def replace_table(page: str, heading: str, table: str, part: driver.Part) -> None:
-    """Replaces the first table in a section of a page of the manual, and the line about its setup."""
+    """Replaces the first table in a section of a page of the manual, and the line about its setup.
+
+    If the section has no table, the new table goes at its end.
+    """
     path = ROOT / "docs" / page
     text = path.read_text()
 
-    prose = r"(?:(?![#|]).*\n)*"
-    old = re.search(rf"^#+ {re.escape(heading)}\n{prose}((?:\|.*\n)+\nSetup: .*\n)", text, re.MULTILINE)
+    prose = r"(?:(?![#|]|<!--).*\n)*"
+    old = re.search(rf"^#+ {re.escape(heading)}\n{prose}((?:\|.*\n)+\nSetup: .*\n)?", text, re.MULTILINE)
     if not old:
-        raise Failure(f"expected a table and its `Setup:` line below the heading `{heading}` in {path}, found none")
+        raise Failure(f"expected the heading `{heading}` in {path}, found none")
 
-    path.write_text(f"{text[: old.start(1)]}{table}\n{driver.setup_line(part)}{text[old.end(1) :]}")
+    new = f"{table}\n{driver.setup_line(part)}"
+    if old[1]:
+        path.write_text(f"{text[: old.start(1)]}{new}{text[old.end(1) :]}")
+    elif text.startswith("|", old.end()):
+        raise Failure(f"expected a `Setup:` line after the table below the heading `{heading}` in {path}, found none")
+    else:
+        path.write_text(f"{text[: old.end()]}{new}\n{text[old.end() :]}")
+
+
+def published_aims() -> dict[str, driver.Part]:
+    """Returns the parts of `make bench-aims` that have published results, which may be none."""
+    return driver.published("aims") if (driver.RESULTS_DIR / "aims.json").exists() else {}
 
 
 def unpipelined_table(part: driver.Part) -> str:
@@ -105,7 +119,7 @@ def main() -> None:
     replace_table("benchmarks.md", "The defaults", defaults.table(plain), plain)
     readme.publish()
 
-    for name, part in driver.published("aims").items():
+    for name, part in published_aims().items():
         replace_table("bench/tables.md", aims_report.HEADINGS[name], aims_report.table(part), part)
 
 

@@ -17,6 +17,8 @@ README = ROOT / "README.md"
 CLUSTER_RTT_MS = 20
 CLUSTER_CLIENTS = 16
 
+LEASE_TITLE = "Read [under a lease](docs/cluster.md#reads-under-a-lease), which trusts clocks"
+
 
 def cell(*ratios: driver.Ratio) -> str:
     return "; ".join(f"{ratio.median:.2f}" for ratio in ratios)
@@ -44,7 +46,8 @@ def processors(*parts: driver.Part) -> str:
 
 
 def round_trips_table() -> str:
-    rows = json.loads((driver.RESULTS_DIR / "cluster.json").read_text())["round-trips"]["rows"]
+    cluster = json.loads((driver.RESULTS_DIR / "cluster.json").read_text())
+    rows = cluster["round-trips"]["rows"]
     selected = [row for row in rows if row["rtt_ms"] == CLUSTER_RTT_MS and row["clients"] == CLUSTER_CLIENTS]
     cells = {row["operation"]: row["cells"] for row in selected}
 
@@ -54,6 +57,12 @@ def round_trips_table() -> str:
 
     titles = {"write": "Write", "read": "Linearizable read"}
     lines = [[title, round_trips(operation, "kvd"), round_trips(operation, "etcd")] for operation, title in titles.items()]
+
+    [leases] = [table for table in cluster["leases"]["tables"] if table["rtt_ms"] == CLUSTER_RTT_MS]
+    [gets] = [row for row in leases["rows"] if row["workload"] == "get"]
+    at_leader, at_follower = gets["cells"]["lease"]["read_round_trips"]
+    lines.append([LEASE_TITLE, f"{at_leader:.2f}; {at_follower:.2f}", ""])
+
     return driver.table(["At the leader; at a follower", "kvd", "etcd"], lines)
 
 
