@@ -24,7 +24,7 @@ use crate::{read, segment};
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// A snapshot is fsynced each time this many bytes were written. One fsync at the end would saturate the disk for
-/// seconds and stall other I/O; see "Snapshots and restarts" in `docs/bench/tables.md`.
+/// seconds and stall other I/O (decision 4).
 pub(super) const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
 /// Creates and purges the snapshots of a directory whose journal is in use. Only one snapshot may be written at a time.
