@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Install Rust
@@ -29,8 +29,8 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-node@v4
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       # The script installs Debian packages and creates namespaces, so it runs as root, with the tools installed above.
