@@ -20,7 +20,7 @@ import driver
 from workloads import rest_requests
 from workloads.http_pipeline import HttpPipeline, encode_http
 from workloads.rest_requests import CONNECTIONS, RestRequest
-from workloads.scripts import TOKEN_BUCKET, sha
+from workloads.scripts import LIMITER, SCRIPTS, TOKEN_BUCKET, sha
 from workloads.store import check_commits
 
 from harness.checks import Failure
@@ -70,6 +70,10 @@ def fill_strings() -> list[bytes]:
 
 def fill_sessions() -> list[bytes]:
     return fill("SET", "session", 1_024, "v" * 4_000, "EX", 3_600)
+
+
+def fill_hashes() -> list[bytes]:
+    return fill_members("HSET", "hash", KEYS, 10, lambda number: [number, "v" * 14])
 
 
 def distinct_keys() -> list[str]:
@@ -137,7 +141,7 @@ CASES = [
         "hset",
         "HSET among 10 fields",
         lambda: encode("HSET", key("hash"), RANDOM.randrange(10), f"{next(SERIAL):014}"),
-        lambda: fill_members("HSET", "hash", KEYS, 10, lambda number: [number, "v" * 14]),
+        fill_hashes,
     ),
     Case(
         "hset-large",
@@ -183,6 +187,25 @@ CASES = [
         "A token bucket in Lua",
         lambda: encode("EVALSHA", sha(TOKEN_BUCKET), 1, key("bucket", 1_024), 100, 10, next(SERIAL)),
         lambda: [encode("SCRIPT", "LOAD", TOKEN_BUCKET), *fill("HSET", "bucket", 1_024, "tokens", 100, "time", 0)],
+    ),
+    Case(
+        "script-fraction",
+        "A token bucket in Lua, with fractions",
+        lambda: encode("EVALSHA", sha(TOKEN_BUCKET), 1, key("quota", 1_024), 100_000, 10, next(SERIAL)),
+        lambda: [encode("SCRIPT", "LOAD", TOKEN_BUCKET), *fill("HSET", "quota", 1_024, "tokens", 50_000, "time", 0)],
+    ),
+    Case(
+        "script-counter",
+        "A fixed window in Lua",
+        lambda: encode("EVALSHA", sha(LIMITER), 1, key("count"), 3_600, 100),
+        lambda: [encode("SCRIPT", "LOAD", LIMITER), *fill("SET", "count", KEYS, 1)],
+    ),
+    Case(
+        "script-read",
+        "HGET in Lua",
+        lambda: encode("EVALSHA_RO", sha(SCRIPTS["read_field"]), 1, key("hash"), RANDOM.randrange(10)),
+        lambda: [encode("SCRIPT", "LOAD", SCRIPTS["read_field"]), *fill_hashes()],
+        commits_min=0,
     ),
     Case("http-get-1", "GET over HTTP, not pipelined", get_over_http, fill_strings, commits_min=0, depth=1, is_http=True),
     Case("http-get", "GET over HTTP", get_over_http, fill_strings, commits_min=0, is_http=True),
