@@ -57,9 +57,9 @@ pub(crate) fn push_reply(stack: &Stack<'_>, rest: &mut &[u8]) -> Outcome<()> {
     let (kind, line) = take_line(rest, line_bytes)?.split_first().ok_or_else(malformed)?;
 
     match kind {
-        b':' => stack.push_number(parse::<i64>(line)? as f64),
+        b':' => stack.push_number(parse_integer(line)? as f64),
         b'$' | b'*' if line == b"-1" => stack.push_boolean(false),
-        b'$' => stack.push_string(take_line(rest, parse(line)?)?),
+        b'$' => stack.push_string(take_line(rest, parse_count(line, rest)?)?),
         b'+' => push_tagged(stack, "ok", || stack.push_string(line)),
         b'-' => push_tagged(stack, "err", || stack.push_string(line)),
         b'_' => stack.push_nil(),
@@ -67,7 +67,8 @@ pub(crate) fn push_reply(stack: &Stack<'_>, rest: &mut &[u8]) -> Outcome<()> {
         b',' => push_tagged(stack, "double", || stack.push_number(parse(line)?)),
         b'(' => push_tagged(stack, "big_number", || stack.push_string(line)),
         b'=' => {
-            let (format, text) = take_line(rest, parse(line)?)?.split_at_checked(4).ok_or_else(malformed)?;
+            let (format, text) =
+                take_line(rest, parse_count(line, rest)?)?.split_at_checked(4).ok_or_else(malformed)?;
             let parts = [(b"format", &format[..3]), (b"string", text)];
             let push_part = |index: usize| {
                 let (name, value) = parts[index];
@@ -91,10 +92,14 @@ fn push_members(stack: &Stack<'_>, count: usize, is_map: bool, rest: &mut &[u8])
     })
 }
 
-/// Parses the number of elements that follow in `rest`.
+/// Parses the number of elements or bytes that follow in `rest`.
 fn parse_count(line: &[u8], rest: &[u8]) -> Outcome<usize> {
-    let count = parse(line)?;
-    if count <= rest.len() { Ok(count) } else { Err(malformed()) }
+    let count = usize::try_from(parse_integer(line)?);
+    count.ok().filter(|count| *count <= rest.len()).ok_or_else(malformed)
+}
+
+fn parse_integer(line: &[u8]) -> Outcome<i64> {
+    number::parse_digits(line).map_or_else(|| parse(line), Ok)
 }
 
 fn take_line<'a>(rest: &mut &'a [u8], bytes: usize) -> Outcome<&'a [u8]> {
@@ -111,19 +116,8 @@ fn malformed() -> Fault {
     Fault::Message("the command's reply is not valid RESP".to_owned())
 }
 
-/// Appends a script's result to `out` as RESP. This runs no Lua code, because table reads bypass metatables.
-pub(crate) fn write(
-    context: &Context,
-    fields: &Fields,
-    run: &Run<'_>,
-    value: &Value,
-    out: &mut Vec<u8>,
-) -> Outcome<()> {
-    let end_max = out.len().saturating_add(run.reply_bytes_max);
-    Writer { context, fields, is_resp3: run.is_resp3, end_max, out }.value(value, 0)
-}
-
-struct Writer<'a> {
+/// Appends a script's result to a buffer as RESP. It runs no Lua code, because table reads bypass metatables.
+pub(crate) struct Writer<'a> {
     context: &'a Context,
     fields: &'a Fields,
     /// Whether the client uses RESP3.
@@ -133,7 +127,21 @@ struct Writer<'a> {
     out: &'a mut Vec<u8>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    pub(crate) fn new(context: &'a Context, fields: &'a Fields, run: &Run<'_>, out: &'a mut Vec<u8>) -> Writer<'a> {
+        let end_max = out.len().saturating_add(run.reply_bytes_max);
+        Writer { context, fields, is_resp3: run.is_resp3, end_max, out }
+    }
+
+    pub(crate) fn result(&mut self, value: &Value) -> Outcome<()> {
+        self.value(value, 0)
+    }
+
+    pub(crate) fn string_result(&mut self, bytes: &[u8]) -> Outcome<()> {
+        self.context.limits.spend_values(1)?;
+        self.bulk(b"$", bytes)
+    }
+
     fn value(&mut self, value: &Value, depth: usize) -> Outcome<()> {
         self.context.limits.spend_values(1)?;
         if let Some(number) = number::of(value) {

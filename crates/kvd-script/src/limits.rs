@@ -294,7 +294,17 @@ impl Limits {
     /// Returns whether half of the memory is still free after allocating `bytes`.
     #[inline]
     pub(crate) fn has_headroom(&self, lua: &Lua, bytes: usize) -> bool {
-        lua.used_memory() + bytes <= self.base_bytes.get() + self.memory_bytes_max() / 2
+        lua.used_memory() + bytes <= self.headroom_end_bytes()
+    }
+
+    /// Returns whether allocating `bytes` neither makes a collection due nor uses up the [headroom](Self::has_headroom).
+    #[inline]
+    pub(crate) fn fits_easily(&self, lua: &Lua, bytes: usize) -> bool {
+        lua.used_memory() + bytes <= self.headroom_end_bytes().min(self.collect_at_bytes.get())
+    }
+
+    fn headroom_end_bytes(&self) -> usize {
+        self.base_bytes.get() + self.memory_bytes_max() / 2
     }
 
     /// Collects garbage if allocating `bytes` would cross the collection threshold.

@@ -182,12 +182,16 @@ impl Stack<'_> {
         }
     }
 
+    pub(crate) fn number(&self, at: usize) -> Outcome<f64> {
+        self.to_number(at)?.map_or_else(|| self.expected(at, "number"), Ok)
+    }
+
     /// Returns a numeric argument, or `None` if it is nil or missing.
     pub(crate) fn optional_number(&self, at: usize) -> Outcome<Option<f64>> {
         if matches!(self.argument(at), Argument::Missing | Argument::Nil) {
             return Ok(None);
         }
-        self.to_number(at)?.map_or_else(|| self.expected(at, "number"), |number| Ok(Some(number)))
+        self.number(at).map(Some)
     }
 
     pub(crate) fn integer_or(&self, at: usize, default: i64) -> Outcome<i64> {

@@ -10,6 +10,8 @@ pub(crate) const LUA_DIGITS: usize = 14;
 const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 /// The longest text that [`parse_decimal`] accepts. Rust's parser clamps exponents, which is inexact for far longer texts.
 const DECIMAL_BYTES_MAX: usize = 100;
+/// The most digits that [`parse_digits`] accepts. A double represents every such number exactly.
+const EXACT_DIGITS_MAX: usize = 15;
 
 /// Returns the value of a Lua number. Lua 5.1 has only doubles, but mlua represents integral ones as integers.
 pub(crate) fn of(value: &Value) -> Option<f64> {
@@ -25,8 +27,19 @@ pub(crate) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
+/// Parses a short text that consists only of decimal digits, as most numbers in arguments and replies do.
+pub(crate) fn parse_digits(text: &[u8]) -> Option<i64> {
+    if !(1..=EXACT_DIGITS_MAX).contains(&text.len()) {
+        return None;
+    }
+    text.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| 10 * number + i64::from(digit - b'0')))
+}
+
 /// Parses a short, finite decimal number without spaces. The result equals that of C's `strtod`, which is several times slower.
 pub(crate) fn parse_decimal(text: &[u8]) -> Option<f64> {
+    if let Some(whole) = parse_digits(text) {
+        return Some(whole as f64);
+    }
     if text.len() > DECIMAL_BYTES_MAX {
         return None;
     }
@@ -99,16 +112,28 @@ pub(crate) fn write_shortest(out: &mut Vec<u8>, number: f64) {
         return write!(out, "{number}").expect("writing to a vector cannot fail");
     }
 
-    let scientific = format!("{number:e}");
-    let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
-    let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
-    let fraction_digits = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let start = out.len();
+    write!(out, "{number:e}").expect("writing to a vector cannot fail");
+    let mantissa_end = out.iter().rposition(|byte| *byte == b'e').expect("the format has an exponent");
+    let exponent = str::from_utf8(&out[mantissa_end + 1..]).ok().and_then(|text| text.parse::<i32>().ok());
+    let exponent = exponent.expect("an exponent is a small integer");
+
+    // The mantissa is one digit, or has a point after its first digit.
+    let fraction_digits = (mantissa_end - start).saturating_sub(2);
     // The power of ten of the last significant digit.
     let scale = exponent - fraction_digits as i32;
-
     let is_plain = (-6..=7).contains(&scale) || scale < 0 && exponent.abs() < 4;
-    let text = if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") };
-    out.extend_from_slice(text.as_bytes());
+
+    if is_plain && exponent > 0 && scale < 0 {
+        // Moving the point costs much less than finding the digits again.
+        out.truncate(mantissa_end);
+        out[start + 1..][..=exponent as usize].rotate_left(1);
+    } else if is_plain {
+        out.truncate(start);
+        write!(out, "{number}").expect("writing to a vector cannot fail");
+    } else if exponent >= 0 {
+        out.insert(mantissa_end + 1, b'+');
+    }
 }
 
 fn trimmed(decimal: &str) -> &str {

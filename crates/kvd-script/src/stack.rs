@@ -8,7 +8,8 @@
 //! 1. **No Lua error crosses a Rust frame that owns anything.** Only [`trampoline`] raises errors, after the function's body
 //!    has returned. Exceeding the time or memory limit is an ordinary [`Fault`] until then. The methods of [`Stack`] never raise:
 //!    - They call no metamethod and convert no number to a string. The automatic collector is off, so no finalizer runs.
-//!    - They check the memory limit before they allocate, and lift it while they do. mlua's allocator then cannot fail.
+//!    - They check the memory limit before they allocate, and lift mlua's limit, so that its allocator cannot fail. They restore
+//!      it before anything else can allocate: a call of mlua or of Lua code, a larger stack, or the end of the frame.
 //!    - They reject the table keys and table sizes for which Lua would raise an error.
 //!    - They grow the stack with `lua_checkstack`, which reports failure in the Lua that mlua bundles.
 //! 2. **No panic crosses a C frame.** It is caught, and resumed inside an mlua function.
@@ -22,7 +23,7 @@ use std::ffi::{CStr, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
-use mlua::{Function, LightUserData, Lua, MultiValue, RegistryKey, Table, Value, WeakLua, ffi};
+use mlua::{Function, LightUserData, Lua, LuaString, MultiValue, RegistryKey, Table, Value, WeakLua, ffi};
 
 use crate::context::Context;
 use crate::fault::{Fault, Outcome, fail};
@@ -46,6 +47,14 @@ pub(crate) struct Stack<'a> {
     /// The number of values that the frame started with.
     count: c_int,
     height: Cell<c_int>,
+    /// mlua's memory limit, while it is lifted.
+    lifted_limit: Cell<Option<usize>>,
+}
+
+impl Drop for Stack<'_> {
+    fn drop(&mut self) {
+        self.restore_limit();
+    }
 }
 
 /// An argument of a call.
@@ -74,7 +83,7 @@ impl<'a> Stack<'a> {
     unsafe fn new(lua: &'a Lua, limits: &'a Limits, state: *mut ffi::lua_State) -> Stack<'a> {
         // SAFETY: the caller guarantees that the state is valid.
         let count = unsafe { ffi::lua_gettop(state) };
-        Stack { lua, limits, state, count, height: Cell::new(count) }
+        Stack { lua, limits, state, count, height: Cell::new(count), lifted_limit: Cell::new(None) }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -96,13 +105,21 @@ impl<'a> Stack<'a> {
             (_, ffi::LUA_TNIL) => Argument::Nil,
             // SAFETY: the index is valid.
             (index, ffi::LUA_TNUMBER) => Argument::Number(unsafe { ffi::lua_tonumber(self.state, index) }),
-            // SAFETY: the value is a string, so Lua converts nothing. It outlives `self` by invariant 3.
-            (index, ffi::LUA_TSTRING) => unsafe {
-                let mut len = 0;
-                let bytes = ffi::lua_tolstring(self.state, index, &mut len);
-                Argument::String(std::slice::from_raw_parts(bytes.cast(), len))
-            },
+            // SAFETY: the value is a string. It outlives `self` by invariant 3.
+            (index, ffi::LUA_TSTRING) => Argument::String(unsafe { self.string_at(index) }),
             _ => Argument::Other,
+        }
+    }
+
+    /// # Safety
+    ///
+    /// The value at `index` must be a string, and must stay on the stack while the result is in use.
+    unsafe fn string_at(&self, index: c_int) -> &[u8] {
+        let mut len = 0;
+        // SAFETY: the value is a string, so Lua converts nothing. The caller keeps it alive.
+        unsafe {
+            let bytes = ffi::lua_tolstring(self.state, index, &mut len);
+            std::slice::from_raw_parts(bytes.cast(), len)
         }
     }
 
@@ -131,9 +148,13 @@ impl<'a> Stack<'a> {
     /// Makes room for one more value.
     #[inline]
     fn reserve(&self) -> Outcome<()> {
-        let is_reserved = self.height.get() < self.count + ffi::LUA_MINSTACK;
+        if self.height.get() < self.count + ffi::LUA_MINSTACK {
+            return Ok(());
+        }
+
+        self.restore_limit();
         // SAFETY: the state is valid, and `lua_checkstack` does not raise errors (invariant 1).
-        if is_reserved || unsafe { ffi::lua_checkstack(self.state, 1) } != 0 {
+        if unsafe { ffi::lua_checkstack(self.state, 1) } != 0 {
             Ok(())
         } else {
             Err(self.limits.abort_for_stack(self.lua))
@@ -150,14 +171,23 @@ impl<'a> Stack<'a> {
     }
 
     /// Calls `allocate` without a memory limit, so that Lua cannot raise a memory error in it. It must change the number of
-    /// values by `change`.
+    /// values by `change`. The limit stays lifted, because further allocations usually follow.
     #[inline]
     fn allocate(&self, change: c_int, allocate: impl FnOnce(*mut ffi::lua_State)) -> Outcome<()> {
-        let limit = self.lua.set_memory_limit(0)?;
+        if self.lifted_limit.get().is_none() {
+            self.lifted_limit.set(Some(self.lua.set_memory_limit(0)?));
+        }
+
         allocate(self.state);
         self.height.set(self.height.get() + change);
-        self.lua.set_memory_limit(limit)?;
         Ok(())
+    }
+
+    #[inline]
+    fn restore_limit(&self) {
+        if let Some(limit) = self.lifted_limit.take() {
+            self.lua.set_memory_limit(limit).expect("a limit that could be lifted can be set");
+        }
     }
 
     /// Aborts the run unless `bytes` more bytes fit in the memory limit.
@@ -192,6 +222,11 @@ impl<'a> Stack<'a> {
 
     pub(crate) fn push_string(&self, bytes: &[u8]) -> Outcome<()> {
         self.limits.spend(bytes.len())?;
+        if self.limits.fits_easily(self.lua, bytes.len()) {
+            return self.push_fitting_string(bytes);
+        }
+
+        self.restore_limit();
         self.limits.collect_if_needed(self.lua, bytes.len())?;
         if !self.limits.has_headroom(self.lua, bytes.len()) {
             // Only Lua knows whether it has this string already, and whether its table of strings must grow. Create the
@@ -373,12 +408,26 @@ pub(crate) struct Entry<'a> {
     /// The real globals table, which receives the inputs. Without it, the inputs become the arguments of the call.
     pub(crate) globals: Option<&'a Table>,
     /// The arrays of strings for the script, with their global names. They must be known to fit in the memory limit.
-    pub(crate) inputs: [(&'static str, &'a [&'a [u8]]); 2],
+    pub(crate) inputs: [(&'a LuaString, &'a [&'a [u8]]); 2],
+}
+
+/// How a script's run has ended.
+pub(crate) enum Ending {
+    /// The script has returned a string, which has been written.
+    Written,
+    Returned(Value),
+    /// The script has not caught this error.
+    Raised(Value),
 }
 
 impl Entry<'_> {
-    /// Runs the script with its inputs. Returns its first result, or its uncaught error.
-    pub(crate) fn run(&self, lua: &Lua, limits: &Limits) -> Outcome<Result<Value, Value>> {
+    /// Runs the script with its inputs. If its first result is a string, `write_string` receives it, which saves a handle.
+    pub(crate) fn run(
+        &self,
+        lua: &Lua,
+        limits: &Limits,
+        write_string: impl FnOnce(&[u8]) -> Outcome<()>,
+    ) -> Outcome<Ending> {
         lua.exec_raw_lua(|raw| {
             let state = raw.state();
             // SAFETY: this is mlua's running thread, and the slots are reserved before the frame is used.
@@ -390,13 +439,18 @@ impl Entry<'_> {
             };
 
             // SAFETY: the slots are reserved, and pushing an existing value allocates nothing. `lua_pcall` catches all errors
-            // of the script, and replaces it and its arguments with one value.
+            // of the script, and replaces it and its arguments with one value, which stays on the stack while it is written.
             let run = || unsafe {
                 raw.push(self.handler)?;
                 stack.height.set(stack.count + 2);
                 let arguments = if let Some(globals) = self.globals {
                     raw.push(globals)?;
-                    self.store_inputs(&stack)?;
+                    for (name, strings) in self.inputs {
+                        raw.push(name)?;
+                        stack.height.set(stack.count + 3);
+                        push_input(&stack, strings)?;
+                        stack.set_entry(stack.count + 2)?;
+                    }
                     raw.push(self.script)?;
                     0
                 } else {
@@ -405,9 +459,14 @@ impl Entry<'_> {
                     self.inputs.len() as c_int
                 };
 
-                let status = ffi::lua_pcall(state, arguments, 1, stack.count + 1);
-                let value = raw.pop()?;
-                Ok(if status == ffi::LUA_OK { Ok(value) } else { Err(value) })
+                stack.restore_limit();
+                if ffi::lua_pcall(state, arguments, 1, stack.count + 1) != ffi::LUA_OK {
+                    Ok(Ending::Raised(raw.pop()?))
+                } else if ffi::lua_type(state, -1) == ffi::LUA_TSTRING {
+                    write_string(stack.string_at(-1)).map(|()| Ending::Written)
+                } else {
+                    Ok(Ending::Returned(raw.pop()?))
+                }
             };
             let outcome = run();
 
@@ -415,17 +474,6 @@ impl Entry<'_> {
             unsafe { ffi::lua_settop(state, stack.count) };
             outcome
         })
-    }
-
-    /// Stores the inputs in the globals table, which is at the top of the stack.
-    fn store_inputs(&self, stack: &Stack<'_>) -> Outcome<()> {
-        let globals = stack.height.get();
-        for (name, strings) in self.inputs {
-            stack.push_fitting_string(name.as_bytes())?;
-            push_input(stack, strings)?;
-            stack.set_entry(globals)?;
-        }
-        Ok(())
     }
 }
 

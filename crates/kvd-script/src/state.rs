@@ -12,7 +12,7 @@ use std::time::Duration;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
 
 use crate::context::{Chunk, Context, cause, script_line};
-use crate::convert::{self, Fields};
+use crate::convert::{self, Fields, Writer};
 use crate::fault::{Fault, Outcome, fail};
 use crate::function::{self, Callee, Loader, Registration};
 use crate::hook;
@@ -21,7 +21,7 @@ use crate::native::{self, Call, Text, until_nul};
 use crate::run::{Failure, Host, HostSlot, Run};
 use crate::sandbox;
 use crate::script::{Digest, Script};
-use crate::stack::Entry;
+use crate::stack::{Ending, Entry};
 use crate::variables::fingerprint;
 
 /// The size up to which a script compiles within a few milliseconds in the worst case.
@@ -42,9 +42,6 @@ const COMPILE_ALLOWANCE: Duration = Duration::from_millis(4);
 const PIECE_BYTES: usize = 256;
 /// Lua's memory overhead for each string in an array.
 const ELEMENT_BYTES: usize = 64;
-/// The globals that hold a run's keys and arguments.
-const KEYS: &str = "KEYS";
-const ARGV: &str = "ARGV";
 
 fn failure(error: &Error) -> Failure {
     match cause(error) {
@@ -91,6 +88,9 @@ pub(crate) struct State {
     loader: Loader,
     /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
+    /// The names of the globals that hold a run's keys and arguments.
+    keys_name: LuaString,
+    arguments_name: LuaString,
     /// Whether `globals` may have the entries `KEYS` and `ARGV`, which a function must not see.
     has_inputs: Cell<bool>,
     /// The chunk names of scripts and of libraries. They are kept alive here because Lua's parser does not protect them from
@@ -137,6 +137,9 @@ impl State {
         let chunk_name = |chunk: Chunk| lua.create_string(format!("@{}", chunk.name()));
         let chunk_names = [chunk_name(Chunk::Script)?, chunk_name(Chunk::Library)?];
 
+        let keys_name = lua.create_string("KEYS")?;
+        let arguments_name = lua.create_string("ARGV")?;
+
         let hooked = Rc::clone(&context);
         let triggers = HookTriggers::new().every_nth_instruction(instructions_between_hooks(memory_bytes_max));
         // Coroutines inherit only the global hook.
@@ -162,6 +165,8 @@ impl State {
             is_damaged: false,
             loader,
             globals,
+            keys_name,
+            arguments_name,
             has_inputs: Cell::new(false),
             chunk_names,
             load,
@@ -351,8 +356,8 @@ impl State {
         self.check_inputs(run)?;
 
         if self.has_inputs.get() {
-            self.globals.raw_set(KEYS, Value::Nil)?;
-            self.globals.raw_set(ARGV, Value::Nil)?;
+            self.globals.raw_set(&self.keys_name, Value::Nil)?;
+            self.globals.raw_set(&self.arguments_name, Value::Nil)?;
             self.has_inputs.set(false);
         }
         let Some(registered) = self.libraries[&callee.digest].get(callee.index) else {
@@ -385,11 +390,15 @@ impl State {
         // Spreads seeds that are close to each other over the generator's 48 bits.
         context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
 
-        let inputs = [(KEYS, run.keys), (ARGV, run.arguments)];
+        let inputs = [(&self.keys_name, run.keys), (&self.arguments_name, run.arguments)];
         let entry = Entry { script, handler: &self.note_line, globals, inputs };
-        match hook::with_fast_path(&context.limits, || entry.run(&self.lua, &context.limits))? {
-            Ok(result) => convert::write(context, &self.fields, run, &result, reply),
-            Err(error) => fail(self.uncaught(name, error)?),
+        let mut writer = Writer::new(context, &self.fields, run, reply);
+        let run_entry = || entry.run(&self.lua, &context.limits, |string| writer.string_result(string));
+
+        match hook::with_fast_path(&context.limits, run_entry)? {
+            Ending::Written => Ok(()),
+            Ending::Returned(result) => writer.result(&result),
+            Ending::Raised(error) => fail(self.uncaught(name, error)?),
         }
     }
 
@@ -416,8 +425,8 @@ impl State {
 
     fn clear_inputs(&self) -> mlua::Result<()> {
         self.has_inputs.set(true);
-        self.globals.raw_set(KEYS, false)?;
-        self.globals.raw_set(ARGV, false)
+        self.globals.raw_set(&self.keys_name, false)?;
+        self.globals.raw_set(&self.arguments_name, false)
     }
 
     /// Collects some garbage if that is due. Returns false if the state must not be used again.

@@ -3,10 +3,11 @@
 
 use crate::fault::{Outcome, bad_argument, fail};
 use crate::native::{Call, Library};
+use crate::stack::{Exit, Stack};
 
 pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
-    library.add("min", |call| extreme(call, f64::lt))?;
-    library.add("max", |call| extreme(call, f64::gt))?;
+    library.add_direct("min", |stack| extreme(stack, f64::lt))?;
+    library.add_direct("max", |stack| extreme(stack, f64::gt))?;
     library.add("random", random)?;
     library.add("randomseed", |call| {
         call.context.random.set(u64::from(call.integer(1)? as u32) << 16 | 0x330E);
@@ -14,11 +15,17 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     })
 }
 
-fn extreme(call: &Call<'_>, beats: fn(&f64, &f64) -> bool) -> Outcome<f64> {
-    (2..=call.count()).try_fold(call.number(1)?, |best, at| {
-        let number = call.number(at)?;
-        Ok(if beats(&number, &best) { number } else { best })
-    })
+fn extreme(stack: &Stack<'_>, beats: fn(&f64, &f64) -> bool) -> Outcome<Exit> {
+    let mut best = stack.number(1)?;
+    for at in 2..=stack.count() {
+        let number = stack.number(at)?;
+        if beats(&number, &best) {
+            best = number;
+        }
+    }
+
+    stack.push_number(best)?;
+    Ok(Exit::Return)
 }
 
 /// Implements `math.random` with the POSIX `lrand48` generator, so that a given seed yields the same numbers as in

@@ -45,6 +45,18 @@ fn reply_needs_no_memory_for_a_string_that_lua_has_already() {
     assert_eq!(harness.run("return #redis.call('raw', ARGV[1])", &[&bulk(&text)]), Err(Failure::Memory));
 }
 
+/// Lua's own code allocates the last string, so only mlua's limit can refuse it.
+#[test]
+fn memory_limit_applies_again_after_a_call_has_pushed_strings() {
+    let text = vec![b'x'; SMALL / 16];
+    for call in
+        ["", "redis.call('echo', 'a')", "pcall(redis.call, 'x')", r"pcall(redis.call, 'raw', '*2\r\n+a\r\n?\r\n')"]
+    {
+        let script = format!("local a = ARGV[1] {call} return #({}a)", "a .. ".repeat(31));
+        assert_eq!(Harness::new(SMALL).run(&script, &[&text]), Err(Failure::Memory), "{call}");
+    }
+}
+
 /// The stop flag is read together with the clock.
 #[test]
 fn conversion_of_a_long_reply_is_interrupted() {
@@ -83,6 +95,8 @@ fn errors_name_the_line_and_the_function_in_a_coroutine() {
     for (call, expected) in [
         ("unpack(1)", "user_script:2: bad argument #1 to 'unpack' (table expected, got number)"),
         ("unpack({}, 'a')", "user_script:2: bad argument #2 to 'unpack' (number expected, got string)"),
+        ("math.min()", "user_script:2: bad argument #1 to 'min' (number expected, got no value)"),
+        ("math.max(1, '2', nil)", "user_script:2: bad argument #3 to 'max' (number expected, got nil)"),
         ("tonumber()", "user_script:2: bad argument #1 to 'tonumber' (value expected)"),
         (r"redis.call('raw', '~1\r\n_\r\n')", "user_script:2: table index is nil"),
         (r"redis.call('raw', '*9\r\n')", "user_script:2: the command's reply is not valid RESP"),

@@ -285,7 +285,7 @@ fn commands_accept_as_many_unpacked_arguments_as_redis() {
         assert_eq!(eval(&mut connection, &script), format!(r#"[(integer) {runs}, "19.99", (integer) 1]"#));
     }
 
-    let error = eval(&mut connection, "local t = {} for i = 1, 7999 do t[i] = '1' end return math.max(unpack(t))");
+    let error = eval(&mut connection, "local t = {} for i = 1, 7999 do t[i] = '1' end return string.char(unpack(t))");
     assert!(error.contains("too many values") && !error.contains("memory"), "{error}");
 }
 
