@@ -15,6 +15,7 @@ use super::chunk::{self, CHUNK, Chunk};
 use super::commands::{actions, procedure, transaction};
 use super::execute::{self, Runnable};
 use super::forward::parts::Pending;
+use super::jobs::types::Planned;
 use super::planning;
 use super::route::{self, Next};
 use super::session::Session;
@@ -284,7 +285,7 @@ impl<'r> Pipeline<'r> {
                 match other {
                     Ok(Plan::Data(commands, format)) => return Rest::Work(Work::Commands(Box::new(commands), format)),
                     Ok(Plan::Action(Action::Multi)) => transaction::multi(session),
-                    Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {
+                    Ok(plan) if procedure::try_run_at_once(session, request, Planned { spec, plan: &plan }) => {
                         self.lap(session)
                     }
                     Ok(Plan::Action(action)) => return Rest::Work(Work::Action(action)),

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::server;
 use crate::resp::jobs;
-use crate::resp::jobs::types::{ClientContext, JobResult, Question};
+use crate::resp::jobs::types::{ClientContext, JobResult, Planned, Question};
 use crate::resp::service::Service;
 use crate::resp::session::Session;
 
@@ -33,8 +33,8 @@ pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
 
 /// Tries to run a single script without waiting, and writes its response. Returns `false` if the request
 /// has had no effect and must take the normal path. Most requests succeed here, and so avoid the cost of its futures.
-pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, request: Request<'_>) -> bool {
-    let Action::Eval(_) = action else { return false };
+pub(crate) fn try_run_at_once(session: &mut Session<'_>, request: Request<'_>, planned: Planned<'_>) -> bool {
+    let Plan::Action(Action::Eval(_)) = planned.plan else { return false };
     let Some(store) = session.store.filter(|store| store.has_keys()) else { return false };
     if session.login.principal.check_permission(&Access::Transaction).is_err()
         || store.is_replica() && must_confirm_libraries(session, &request)
@@ -43,7 +43,7 @@ pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, re
     }
 
     let service = session.service;
-    let tried = service.jobs.try_at_once((&service.shared, store), client_context(session), request);
+    let tried = service.jobs.try_at_once((&service.shared, store), client_context(session), request, planned);
     let Ok(done) = tried.inspect_err(|scope| session.job_scope.set(*scope)) else { return false };
     begin_response(session, &done);
     end_response(session, done);

@@ -32,7 +32,7 @@ pub(crate) use self::commands::plan;
 use self::deadline::Deadline;
 use self::memory::LuaMemory;
 use self::runner::Runner;
-use self::types::{ClientContext, Job, JobResult, Stop, has_script};
+use self::types::{ClientContext, Job, JobResult, Planned, Stop, has_script};
 use super::shared::Shared;
 use crate::contention::{Lanes, Priority};
 use crate::time_slice;
@@ -77,6 +77,7 @@ impl Jobs {
         (shared, store): (&Arc<Shared>, &Store),
         client: ClientContext,
         request: Request<'_>,
+        planned: Planned<'_>,
     ) -> Result<JobResult, Scope> {
         if self.busy.get() >= BRIEF || shared.server.contention.any_taken() {
             return Err(Scope::Brief);
@@ -85,6 +86,7 @@ impl Jobs {
         let started = Instant::now();
         let job = Job {
             requests: &[request],
+            planned: Some(planned),
             checks: &[],
             deadline: Deadline::after_cpu_time(started, BRIEF),
             supplied: None,
@@ -146,13 +148,19 @@ impl Jobs {
                 _ if started >= end => Err(Stop::Time),
                 Scope::Brief => {
                     let deadline = Deadline::after_cpu_time(started, BRIEF);
-                    let job = Job { requests, checks, deadline, supplied: supplied.clone() };
+                    let job = Job { requests, planned: None, checks, deadline, supplied: supplied.clone() };
                     let mut runner = self.runner.borrow_mut();
                     let runner = runner.get_or_insert_with(|| Runner::new(shared));
                     store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
-                    let mut job = Job { requests, checks, deadline: Deadline::at(end), supplied: supplied.clone() };
+                    let mut job = Job {
+                        requests,
+                        planned: None,
+                        checks,
+                        deadline: Deadline::at(end),
+                        supplied: supplied.clone(),
+                    };
                     let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
                     let result = Box::pin(claims::repeatable(threads::run(
                         shared,

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::commands::{Context, plan};
 use super::history::{CodeId, History};
 use super::memory::LuaMemory;
-use super::types::{ClientContext, Job, JobResult, Stop};
+use super::types::{ClientContext, Job, JobResult, Planned, Stop};
 use crate::resp::scripts::{Cache, CachedScript, Handle, check_size};
 use crate::resp::shared::Shared;
 use crate::state::ServerState;
@@ -121,7 +121,7 @@ impl Runner {
         let checks_hold = self.context.borrow_mut().begin(job, client)?;
         let requests = if checks_hold { job.requests } else { &[] };
         for (index, request) in requests.iter().enumerate() {
-            if !self.step(request, &mut output)? {
+            if !self.step(request, job.planned, &mut output)? {
                 deferred.push((output.len(), index));
             }
 
@@ -179,9 +179,16 @@ impl Runner {
     }
 
     /// Executes one request. Returns false if the session must execute it instead.
-    fn step(&mut self, request: &Request<'_>, output: &mut Output) -> Result<bool, Stop> {
+    fn step(&mut self, request: &Request<'_>, planned: Option<Planned<'_>>, output: &mut Output) -> Result<bool, Stop> {
         let mut context = self.context.borrow_mut();
         context.transaction.check_work(request.kept_bytes())?;
+
+        if let Some(Planned { spec, plan: plan @ Plan::Action(Action::Eval(eval)) }) = planned {
+            let authorized = context.authorize(spec, plan).map_err(|refusal| Failure::Error(refusal.into_owned()));
+            drop(context);
+            let result = authorized.and_then(|()| self.eval(eval, output));
+            return self.report(result, output).map(|()| true);
+        }
 
         let planned = plan(&request.in_database(context.client.database));
         let result = match planned.and_then(|(spec, plan)| context.authorize(spec, &plan).map(|()| plan)) {
@@ -206,7 +213,11 @@ impl Runner {
             Ok(plan) => return context.run(plan, output),
             Err(refusal) => Err(Failure::Error(refusal.into_owned())),
         };
+        self.report(result, output).map(|()| true)
+    }
 
+    /// Writes the error of a request that has failed, or stops the run if the request must be repeated.
+    fn report(&self, result: Result<(), Failure>, output: &mut Output) -> Result<(), Stop> {
         match result {
             Ok(()) => {}
             Err(Failure::Error(text)) => output.error(&text),
@@ -222,7 +233,7 @@ impl Runner {
             Err(Failure::Time | Failure::Stopped) => return Err(Stop::Time),
             Err(Failure::Halted) => return Err(self.context.borrow_mut().halted.take().expect("a halt has a reason")),
         }
-        Ok(true)
+        Ok(())
     }
 
     fn interpreter(&mut self) -> &mut Interpreter {

@@ -113,7 +113,13 @@ pub(crate) async fn run(
                 scratch::reserve(lua_memory.bytes() / 2 * 3)?;
             }
             let deadline = Deadline::at(thread_deadline);
-            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
+            let job = Job {
+                requests: &requests.iter().collect::<Vec<_>>(),
+                planned: None,
+                checks: &checks,
+                deadline,
+                supplied,
+            };
             let mut transaction = transaction();
             if let Some(handle) = &last_attempt {
                 let attempt = transaction.begin_last_attempt();

@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use kvd_engine::{Abort, Position, SuppliedKeys, WriteSet};
-use kvd_redis::{Group, find};
+use kvd_redis::{CommandSpec, Group, Plan, find};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
@@ -22,10 +22,19 @@ use crate::resp::scripts::CachedScript;
 /// Requests that commit atomically if the preconditions in `checks` hold.
 pub(crate) struct Job<'a> {
     pub(crate) requests: &'a [Request<'a>],
+    /// The plan of the only request, if the connection has parsed it already.
+    pub(crate) planned: Option<Planned<'a>>,
     pub(crate) checks: &'a [Check<'static>],
     pub(crate) deadline: Deadline,
     /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
     pub(crate) supplied: Option<Arc<SuppliedKeys>>,
+}
+
+/// A request's command and its parsed arguments.
+#[derive(Clone, Copy)]
+pub(crate) struct Planned<'a> {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) plan: &'a Plan<'a>,
 }
 
 /// The client state that a job needs.
