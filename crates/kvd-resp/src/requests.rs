@@ -78,14 +78,23 @@ impl Requests {
     /// Replaces the contents with a single request that holds copies of `arguments`. The previous buffer is reused if
     /// it is not shared.
     pub fn only(&mut self, arguments: &[&[u8]]) -> Request<'_> {
-        self.copy(arguments, &[arguments.len()]);
+        // A buffer that has been split keeps its reference count when it is frozen and thawed. Any other buffer would allocate
+        // one for each request.
+        let reused = std::mem::take(&mut self.input).try_into_mut();
+        let input = reused.unwrap_or_else(|_| BytesMut::new().split());
+
+        self.copy_into(input, arguments, &[arguments.len()]);
         self.get(0)
     }
 
     /// Replaces the contents with copies of several requests. `ends` holds the index in `arguments` at which each
     /// request ends.
     pub fn copy(&mut self, arguments: &[&[u8]], ends: &[usize]) {
-        let mut input = std::mem::take(&mut self.input).try_into_mut().unwrap_or_default();
+        let input = std::mem::take(&mut self.input).try_into_mut().unwrap_or_default();
+        self.copy_into(input, arguments, ends);
+    }
+
+    fn copy_into(&mut self, mut input: BytesMut, arguments: &[&[u8]], ends: &[usize]) {
         input.clear();
         input.reserve(arguments.iter().map(|argument| argument.len()).filter(|len| *len < LARGE_BYTES).sum());
         self.clear();

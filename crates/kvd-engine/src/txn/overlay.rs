@@ -12,6 +12,7 @@ use kvd_types::{
     Answer, Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation,
     Outcome as Changed, Reply, Revision, Rule, Set, Transfer, Transferred, Ttl, scratch,
 };
+use smallvec::SmallVec;
 
 use crate::command::allowance::Allowance;
 use crate::command::decide::{Deletes, Sets};
@@ -162,8 +163,8 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
 fn read_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
     names: impl ExactSizeIterator<Item = &'c Key<'k>>,
-) -> Result<Vec<Option<Entry>>, Error> {
-    let mut entries = Vec::with_capacity(names.len());
+) -> Result<SmallVec<Option<Entry>, 1>, Error> {
+    let mut entries = SmallVec::with_capacity(names.len());
     for key in names {
         entries.push(keys.read(key)?);
     }
@@ -212,7 +213,7 @@ fn multi_get(
     require_all: bool,
 ) -> Result<Reply, Error> {
     scratch::reserve(names.len() * size_of::<Option<Entry>>())?;
-    let entries = read_all(keys, names.iter())?;
+    let entries = read_all(keys, names.iter())?.into_vec();
     let found = entries.iter().flatten();
     read::check_values(store, found.clone().count(), found.clone().filter_map(Entry::string_len).sum())?;
     scratch::reserve(found.filter(|entry| entry.collection.is_some()).filter_map(Entry::string_len).sum())?;
@@ -471,7 +472,7 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
     let result = operation.run(&mut operands, &store.limits);
     let unchanged = if is_taken { operands.take_back() } else { None };
 
-    let outcomes: Vec<_> = operands.finish().collect();
+    let outcomes: SmallVec<_, 1> = operands.finish().collect();
     if is_taken && (result.is_err() || outcomes.is_empty()) {
         restore_pending(keys, store, &operation.keys[0].key, unchanged);
     }

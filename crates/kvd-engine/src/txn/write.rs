@@ -236,7 +236,8 @@ impl PendingCollection {
 
     /// Returns all edits, for a commit that gives the key the expiry `end`.
     fn joined_edits(&self, end: PendingExpiry) -> Vec<u8> {
-        let mut joined = vec![0; self.edits_len()];
+        let mut joined = Vec::with_capacity(self.edits_len() + EXPIRY_EVENT_BYTES_MAX);
+        joined.resize(self.edits_len(), 0);
         for edits in std::iter::successors(self.edits.as_ref(), |edits| edits.earlier.as_ref()) {
             joined[edits.total_len - edits.bytes.len()..edits.total_len].copy_from_slice(&edits.bytes);
         }

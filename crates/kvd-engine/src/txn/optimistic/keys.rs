@@ -223,6 +223,10 @@ impl Keys {
 
     /// Removes all keys, and keeps the allocations of a small transaction for the next one.
     pub(super) fn clear(&mut self) {
+        if self.all.is_empty() {
+            return;
+        }
+
         clear(&mut self.all);
         clear(&mut self.entries);
         clear(&mut self.writes);
