@@ -10,7 +10,7 @@ use std::future::pending;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use kvd_cluster::{Cluster, MemberInfo};
+use kvd_cluster::Cluster;
 use kvd_config::Config;
 use kvd_rest::body::HealthAlarm;
 use tracing::{info, warn};
@@ -29,10 +29,23 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The time without a loss after which the delay is reset, in election timeouts. It must exceed the longest delay.
 const RESET_TIMEOUTS: u32 = 1_800;
 
+/// How long the members of a new cluster may take to join and to publish their zones, before a missing zone raises an alarm.
+const PUBLICATION_MAX: Duration = Duration::from_secs(5);
+
 /// The setting `cluster.leader_zone`, as it applies to this server.
 pub(super) struct LeaderZone<'a> {
     pub(super) config: &'a Config,
     pub(super) is_partitioned: bool,
+    pub(super) events: &'a Mutex<ZoneEvents>,
+}
+
+/// The events that a server records for its [`LeaderZone`].
+#[derive(Default)]
+pub(super) struct ZoneEvents {
+    /// When this node last got a request of `kvd cluster drain` or `kvd cluster shrink`.
+    pub(super) maintenance_requested_at: Option<Instant>,
+    /// Since when no member has had the preferred zone.
+    missing_since: Option<Instant>,
 }
 
 impl LeaderZone<'_> {
@@ -42,11 +55,7 @@ impl LeaderZone<'_> {
     }
 
     /// Transfers the leadership to the preferred zone whenever this member has it outside that zone.
-    pub(super) async fn maintain(
-        &self,
-        member: &Member,
-        maintenance_requested_at: &Mutex<Option<Instant>>,
-    ) -> Infallible {
+    pub(super) async fn maintain(&self, member: &Member) -> Infallible {
         let Some(zone) = self.preferred().filter(|zone| *zone != self.config.cluster.zone) else { pending().await };
         let cluster = member.cluster();
         let mut ticks = every(cluster.election_timeout() / 2);
@@ -54,12 +63,14 @@ impl LeaderZone<'_> {
 
         loop {
             ticks.tick().await;
+            self.note_presence(has_zone(cluster, zone));
             if let Some((leader, _)) = cluster.leader() {
                 schedule.note_leader(is_in_zone(cluster, leader, zone), Instant::now());
             }
 
             // A drain or a shrink may be about to take away the next leader, and a transfer would delay it.
-            let is_in_maintenance = locked(maintenance_requested_at).is_some_and(|at| at.elapsed() < PERMIT);
+            let is_in_maintenance =
+                locked(self.events).maintenance_requested_at.is_some_and(|at| at.elapsed() < PERMIT);
             let may_transfer = !is_in_maintenance && !member.is_forming();
             let candidates = if may_transfer { cluster.healthy_voters_in(zone) } else { Vec::new() };
             let followers = candidates.iter().filter(|voter| !voter.is_leader).map(|voter| voter.id);
@@ -70,6 +81,11 @@ impl LeaderZone<'_> {
                 warn!(member = next, zone, "cannot transfer the leadership to cluster.leader_zone yet: {error}");
             }
         }
+    }
+
+    fn note_presence(&self, is_present: bool) {
+        let mut events = locked(self.events);
+        events.missing_since = (!is_present).then(|| events.missing_since.unwrap_or_else(Instant::now));
     }
 
     /// Refuses an operator's transfer to member `id` if the leadership would return to the preferred zone by itself.
@@ -88,21 +104,22 @@ impl LeaderZone<'_> {
     /// Returns an alarm if the preferred zone cannot be applied.
     pub(super) fn alarm(&self, cluster: &Cluster) -> Option<HealthAlarm> {
         let zone = &self.config.cluster.leader_zone;
-        // A new member publishes its zone before its client addresses.
-        let may_have_zone = |member: &MemberInfo| {
-            cluster.client_addresses(&member.address).is_none() || is_in_zone(cluster, member.id, zone)
-        };
+        let is_overdue = locked(self.events).missing_since.is_some_and(|since| since.elapsed() >= PUBLICATION_MAX);
 
         let detail = match self.preferred() {
             None if zone.is_empty() => return None,
             None => "cluster.leader_zone has no effect with partitions, whose leaders are spread over all nodes. Remove the \
                      setting."
                 .to_owned(),
-            Some(_) if cluster.members().iter().any(may_have_zone) => return None,
+            Some(_) if !is_overdue || has_zone(cluster, zone) => return None,
             Some(_) => format!("cluster.leader_zone is {zone}, but no member has that cluster.zone. Correct either setting."),
         };
         Some(HealthAlarm::new(HealthAlarm::LEADER_ZONE, &detail))
     }
+}
+
+fn has_zone(cluster: &Cluster, zone: &str) -> bool {
+    cluster.zones().values().any(|found| found == zone)
 }
 
 fn is_in_zone(cluster: &Cluster, id: u64, zone: &str) -> bool {

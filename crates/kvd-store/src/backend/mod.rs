@@ -43,8 +43,7 @@ pub struct Backend {
     pub config: Config,
     threads: Mutex<Option<Threads>>,
     stop_permits: Mutex<StopPermits>,
-    /// When this node last got a request of `kvd cluster drain` or `kvd cluster shrink`.
-    maintenance_requested_at: Mutex<Option<Instant>>,
+    zone_events: Mutex<leader_zone::ZoneEvents>,
     /// Whether [`Backend::check_synced`] has succeeded.
     is_synced: AtomicBool,
     /// The period in which this node fails its readiness probe, because it is about to be removed.
@@ -53,7 +52,11 @@ pub struct Backend {
 
 impl Backend {
     fn leader_zone(&self) -> leader_zone::LeaderZone<'_> {
-        leader_zone::LeaderZone { config: &self.config, is_partitioned: self.is_partitioned() }
+        leader_zone::LeaderZone {
+            config: &self.config,
+            is_partitioned: self.is_partitioned(),
+            events: &self.zone_events,
+        }
     }
 
     /// Returns this server's member of the cluster or of the node group, or `None` on a standalone server.

@@ -54,7 +54,7 @@ impl Backend {
                 other => other,
             };
 
-            *locked(&self.maintenance_requested_at) = Some(Instant::now());
+            locked(&self.zone_events).maintenance_requested_at = Some(Instant::now());
             match (member.leader(), &request) {
                 (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
                 (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
@@ -158,7 +158,7 @@ impl Backend {
         let Some(member) = &self.member else { pending().await };
         let membership = self.maintain_membership(member, addresses);
         let leader_zone = self.leader_zone();
-        let zone = leader_zone.maintain(member, &self.maintenance_requested_at);
+        let zone = leader_zone.maintain(member);
         tokio::join!(membership, self.keep_leaders_reachable(member), zone).0
     }
 

@@ -194,19 +194,8 @@ impl Backend {
     }
 
     fn new(config: Config, storage: Arc<Storage>, warnings: Vec<String>) -> Backend {
-        let (member, node, threads, stop_permits, maintenance_requested_at, is_synced, withdrawal) = Default::default();
-        Backend {
-            storage,
-            member,
-            node,
-            warnings,
-            config,
-            threads,
-            stop_permits,
-            maintenance_requested_at,
-            is_synced,
-            withdrawal,
-        }
+        let (member, node, threads, stop_permits, zone_events, is_synced, withdrawal) = Default::default();
+        Backend { storage, member, node, warnings, config, threads, stop_permits, zone_events, is_synced, withdrawal }
     }
 
     fn of_member(config: Config, storage: Arc<Storage>, member: Member) -> anyhow::Result<Backend> {
