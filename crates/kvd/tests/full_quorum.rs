@@ -67,10 +67,11 @@ fn move_to_shared_mount(nodes: &mut Nodes, megabytes: u32) -> Option<(Mount, Tem
     Some((mount, dir))
 }
 
-/// Creates a file whose removal frees some space.
-fn add_ballast(mount: &Mount) -> PathBuf {
+/// Creates a file whose removal lets a member catch up. On a shared disk, the other members can get far ahead of it.
+fn add_ballast(mount: &Mount, is_shared: bool) -> PathBuf {
+    let megabytes = if is_shared { 130 } else { 30 };
     let path = mount.path().join("ballast");
-    fs::write(&path, vec![0; 30 << 20]).unwrap();
+    fs::write(&path, vec![0; megabytes << 20]).unwrap();
     path
 }
 
@@ -94,7 +95,8 @@ fn write_until_refused(server: &Server, writer: usize, value: &str) {
 fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: usize) {
     let mut client = RespConnection::open(nodes[0].resp_address());
     (0..OLD_KEYS).for_each(|key| set(&mut client, key, "old"));
-    let fillers: Vec<_> = mounts.iter().map(if cause == Cause::OtherFile { fill } else { add_ballast }).collect();
+    let add_file = |mount| if cause == Cause::OtherFile { fill(mount) } else { add_ballast(mount, mounts.len() == 1) };
+    let fillers: Vec<_> = mounts.iter().map(add_file).collect();
 
     let value = "x".repeat(value_bytes);
     std::thread::scope(|scope| {
@@ -140,7 +142,7 @@ fn check_full_followers(partitions: Option<u16>, cause: Cause, value_bytes: usiz
 
 fn check_shared_disk(partitions: Option<u16>, cause: Cause, value_bytes: usize) {
     let mut nodes = start(partitions);
-    let Some((mount, _dir)) = move_to_shared_mount(&mut nodes, 230) else { return };
+    let Some((mount, _dir)) = move_to_shared_mount(&mut nodes, 330) else { return };
     wait_until_settled(&nodes, partitions);
     check_full_disks(&nodes, &[mount], cause, value_bytes);
 }
