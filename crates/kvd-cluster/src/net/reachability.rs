@@ -243,8 +243,10 @@ impl Reachability {
     }
 
     /// Returns whether a member has working links to fewer members than this one, so that it should not get the leadership.
+    /// A member that has just returned is not judged, because the others may not have probed it yet.
     pub(crate) fn is_worse(&self, address: &str) -> bool {
-        self.view_of(address).is_some_and(|other| self.view().is_better_than(other))
+        let running = self.neighbours.get(address).filter(|other| other.is_running);
+        running.and_then(Neighbour::view).is_some_and(|other| self.view().is_better_than(other))
     }
 }
 

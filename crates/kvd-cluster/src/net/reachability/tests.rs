@@ -168,7 +168,7 @@ fn leadership_goes_to_the_best_connected_member_and_requests_find_a_relay() {
 }
 
 /// Stops, pauses or isolates a follower, and lets each of its links return up to two ticks late. Returns whether the leadership
-/// has moved, or the leader has raised an alarm about a link or would refuse a transfer to a member that had no outage.
+/// has moved, or the leader has raised an alarm about a link or would refuse a transfer.
 fn is_disturbed_by_an_outage(rule: Rule, seed: u64) -> bool {
     let mut random = SmallRng::seed_from_u64(seed);
     let size = random.random_range(3..=5);
@@ -179,7 +179,7 @@ fn is_disturbed_by_an_outage(rule: Rule, seed: u64) -> bool {
         for _ in 0..ticks {
             world.run(1);
             has_alarm |= ADDRESSES.iter().any(|address| !world.members[0].failures_of(address).is_empty());
-            has_alarm |= world.others(follower).any(|other| world.members[0].is_worse(ADDRESSES[other]));
+            has_alarm |= ADDRESSES.iter().any(|address| world.members[0].is_worse(address));
         }
     };
 
