@@ -86,16 +86,18 @@ impl Backend {
         self.node.is_some()
     }
 
-    /// Applies a new memory limit and policy. A node later divides the limit among its replicas.
+    /// Applies a new memory limit and policy. A node divides the limit among its replicas.
     pub fn set_memory(&self, memory: &Memory) {
         self.storage.set_memory(memory);
 
-        // Replicas copy the settings periodically, but must not evict another key after a policy or a limit has protected it.
+        // Replicas copy the settings periodically, but the next write must already obey them.
         let Some(node) = &self.node else { return };
         node.memory.set_limit(memory.bytes_max());
         node.bindings.set_memory_bytes_max(memory.max);
+        let share = node.memory_share();
         for replica in node.replicas() {
             replica.engine().set_memory_policy(self.storage.engine.memory_policy());
+            replica.engine().set_memory_limit(share);
         }
     }
 
