@@ -59,25 +59,21 @@ test-reproducible: release ## Rebuild the last commit in another directory and c
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh
 
+CI_PARTS := checks tests suites readme extended
+
 # With KVD_TEST_ALL, a test that lacks a privilege fails, instead of passing with a notice.
-ci: ## Run all parts of .ci/run, including the extended checks
-	env -u MAKELEVEL KVD_TEST_ALL=1 .ci/run checks tests suites readme extended
+RUN_CI := env -u MAKELEVEL KVD_TEST_ALL=1 .ci/run
 
-# The check runs in a clone, so that neither ignored files nor later edits can affect it. The clone inherits no options of make.
-RELEASE_CHECKS := ci budgets cluster-faults cluster-upgrade test-libraries test-chart test-sources release test-release
-RELEASE_CLONE := $(TARGET_DIR)/release-check
+ci: ## Run all parts of .ci/run, including the extended checks; `make ci-tests` runs one part
+	$(RUN_CI) $(CI_PARTS)
 
-release-check: ## Test the last commit in a fresh clone, and build and test its release; stops at the first failure; needs root
-	@changes=$$(git status --porcelain) || exit; \
-		[ -z "$$changes" ] || { echo "$$changes"; echo "make release-check tests one commit: commit or stash these changes"; exit 1; }
-	@[ -n "$(IS_ROOT)" ] || { echo "make release-check tests the package and the chart: run it as root"; exit 1; }
-	rm -rf $(RELEASE_CLONE)
-	git clone --quiet . $(RELEASE_CLONE)
-	@unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR; for target in $(RELEASE_CHECKS); do \
-		echo "== make $$target"; \
-		make --no-print-directory -C $(RELEASE_CLONE) $$target || exit; \
-	done
-	@echo "commit $$(git -C $(RELEASE_CLONE) rev-parse --short HEAD) has passed, and its release is in $(RELEASE_CLONE)/target/dist"
+$(CI_PARTS:%=ci-%): ci-%:
+	$(RUN_CI) $*
+
+RELEASE_CHECKS := $(CI_PARTS:%=ci-%) budgets cluster-faults cluster-upgrade test-libraries test-chart test-sources release test-release
+
+release-check: ## Test the last commit in a clone, and build and test its release, or run ONLY="some targets"; continues where it has stopped; needs root
+	@bash dist/release-check.sh $(TARGET_DIR)/release-check '$(RELEASE_CHECKS)' '$(or $(ONLY),$(RELEASE_CHECKS))'
 
 uninstall: ## Remove what `make install` installed
 	rm -f $(DESTDIR)$(PREFIX)/bin/kvd $(DESTDIR)$(PREFIX)/bin/kvcli $(DESTDIR)$(PREFIX)/lib/systemd/system/kvd.service
