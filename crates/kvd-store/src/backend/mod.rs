@@ -90,14 +90,9 @@ impl Backend {
     pub fn set_memory(&self, memory: &Memory) {
         self.storage.set_memory(memory);
 
-        // Replicas copy the settings periodically, but the next write must already obey them.
-        let Some(node) = &self.node else { return };
-        node.memory.set_limit(memory.bytes_max());
-        node.bindings.set_memory_bytes_max(memory.max);
-        let share = node.memory_share();
-        for replica in node.replicas() {
-            replica.engine().set_memory_policy(self.storage.engine.memory_policy());
-            replica.engine().set_memory_limit(share);
+        if let Some(node) = &self.node {
+            node.bindings.set_memory_bytes_max(memory.max);
+            node.apply_memory_settings();
         }
     }
 

@@ -31,6 +31,7 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         report_limit(&node);
         report_sizes(&node, &mut announced_bytes);
+        node.apply_memory_settings();
         update_pool(&node);
         let nodes = partitions_by_node(&node);
         update_replicas(&node, &nodes);
@@ -81,7 +82,6 @@ fn update_pool(node: &Node) {
     let can_wait = others().all(|report| report.memory_bytes_max.is_some_and(|max| max <= tolerated_max));
     let buffer_bytes = others().filter_map(|report| report.buffer_bytes).max().unwrap_or(0);
 
-    node.memory.set_limit(bytes_max);
     node.memory.set_other_nodes(buffer_bytes, can_wait);
 }
 
@@ -103,14 +103,8 @@ fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
     }
 
     let withheld = withheld_bytes(local_bytes, nodes.values(), &sizes);
-    let share = node.memory_share();
     for replica in &replicas {
-        let engine = replica.engine();
-        engine.withhold_memory(withheld[usize::from(replica.number)]);
-        engine.set_memory_policy(node.cluster.engine().memory_policy());
-        if engine.memory_limit().map_or(u64::MAX, |(max, _)| max) != share {
-            engine.set_memory_limit(share);
-        }
+        replica.engine().withhold_memory(withheld[usize::from(replica.number)]);
     }
 
     for (reservation, bytes) in node.reservations.iter().zip(reserved) {

@@ -72,6 +72,8 @@ pub struct Node {
     maintenance: SharedMaintenance,
     /// The memory that the replicas share.
     pub(crate) memory: MemoryPool,
+    /// Held while the memory settings are copied, so that an older copy cannot overwrite a newer one.
+    applying_memory_settings: Mutex<()>,
     /// Each partition's part of `memory`, indexed by partition number.
     pub(crate) reservations: Box<[Arc<PoolReservation>]>,
     /// The RPC connections used by tasks on `runtime`.
@@ -111,6 +113,7 @@ impl Node {
             maintenance: SharedMaintenance::start(storage)?,
             reservations: (0..partitions.count()).map(|_| memory.reservation()).collect(),
             memory,
+            applying_memory_settings: Mutex::default(),
             lamport_clock: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
@@ -307,8 +310,24 @@ impl Node {
         self.cluster.engine().memory_limit().map_or(u64::MAX, |(max, _)| max)
     }
 
+    /// Copies the node's memory limit and policy to its pool and its replicas.
+    pub(crate) fn apply_memory_settings(&self) {
+        let _applying = locked(&self.applying_memory_settings);
+        self.memory.set_limit(self.memory_bytes_max());
+
+        let policy = self.cluster.engine().memory_policy();
+        let share = self.memory_share();
+        for replica in self.replicas() {
+            let engine = replica.engine();
+            engine.set_memory_policy(policy);
+            if engine.memory_limit().map_or(u64::MAX, |(max, _)| max) != share {
+                engine.set_memory_limit(share);
+            }
+        }
+    }
+
     /// Returns a replica's equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during moves.
-    pub(crate) fn memory_share(&self) -> u64 {
+    fn memory_share(&self) -> u64 {
         let mut placed = BTreeMap::<u64, usize>::new();
         for id in self.layout().placement.iter().flatten() {
             *placed.entry(*id).or_default() += 1;
