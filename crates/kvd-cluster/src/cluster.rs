@@ -38,7 +38,7 @@ pub struct MemberInfo {
     pub is_leader: bool,
     /// Whether the member is a voter rather than a learner.
     pub is_voter: bool,
-    /// The replication lag in log entries. Only available on the leader.
+    /// The replication lag in log entries. Only available on the leader, once the member has responded to it.
     pub behind: Option<u64>,
     /// The time since the member last responded. Only available on the leader.
     pub last_contact: Option<Duration>,
@@ -264,16 +264,12 @@ impl Cluster {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        let last = metrics.last_log_index.unwrap_or(0);
         let describe = |(id, peer): (&u64, &Peer)| MemberInfo {
             id: *id,
             address: peer.address.clone(),
             is_leader: metrics.current_leader == Some(*id),
             is_voter: membership.voter_ids().any(|voter| voter == *id),
-            behind: metrics
-                .replication
-                .as_ref()
-                .map(|_| last.saturating_sub(matched_index(&metrics, *id).unwrap_or(0))),
+            behind: self.entries_behind(&metrics, *id),
             last_contact: self.last_contact(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
             has_problem: self.peers.followers.has_problem(*id, self.silence())
@@ -321,6 +317,12 @@ impl Cluster {
         let by_raft = metrics.heartbeat.as_ref()?.get(&id)?.as_ref()?.elapsed();
         let accepted = self.peers.followers.with(id, |follower| follower.accepted_node_heartbeat);
         Some(accepted.map_or(by_raft, |sent| by_raft.min(sent.elapsed())))
+    }
+
+    /// Returns the number of entries that a member lacks. A new leader knows nothing about a member that has not responded.
+    fn entries_behind(&self, metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
+        let matched = matched_index(metrics, id).or_else(|| self.last_contact(metrics, id).map(|_| 0))?;
+        Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched))
     }
 }
 

@@ -121,15 +121,16 @@ fn member_line(member: &ClusterMember, serving_member: Option<u64>, alarms: &[He
         _ if Some(*id) == serving_member && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => {
             "serving this request".to_owned()
         }
+        (_, None, _) if alarm.is_some_and(|alarm| alarm.code == "unreachable") => "not responding".to_owned(),
         (_, None, _) => "no contact yet".to_owned(),
         (_, Some(entries), Some(heard_ms)) if *heard_ms < SILENCE_MS => match (entries, alarm) {
             // Show the alarm instead of "up to date", because the lag that the leader reports is wrong for a member
             // that has lost its log or has diverged.
             (0, Some(alarm)) => format!("has the alarm {}", alarm.code),
             (0, None) => "up to date".to_owned(),
-            _ => format!("{entries} entries behind"),
+            _ => lag(*entries),
         },
-        (_, Some(entries), _) => format!("not responding; was {entries} entries behind"),
+        (_, Some(entries), _) => format!("not responding; was {}", lag(*entries)),
     };
 
     let clock = match clock_ahead_ms.unwrap_or_default() {
@@ -138,6 +139,10 @@ fn member_line(member: &ClusterMember, serving_member: Option<u64>, alarms: &[He
         behind => format!("; its clock is {} s behind", -behind / 1_000),
     };
     format!("{role:<8}  {address:<21}  member {id:<4}  {state}{clock}")
+}
+
+fn lag(entries: u64) -> String {
+    if entries == 1 { "1 entry behind".to_owned() } else { format!("{entries} entries behind") }
 }
 
 #[cfg(test)]
@@ -170,5 +175,16 @@ mod tests {
         assert!(status.lines()[1].ends_with("has the alarm lost-log"), "{:?}", status.lines());
         assert_eq!(status.pending().unwrap(), "alarm lost-log, member 2: Replace it.");
         assert_eq!(two_members(0, Vec::new()).pending(), None);
+    }
+
+    #[test]
+    fn a_member_that_the_leader_has_never_reached_has_no_lag() {
+        let mut alarm = HealthAlarm::new("unreachable", "Start it.");
+        alarm.member = Some(2);
+        let mut status = two_members(0, vec![alarm]);
+        status.cluster.members[1].behind = None;
+        status.cluster.members[1].heard_ms = None;
+
+        assert!(status.lines()[1].ends_with("not responding"), "{:?}", status.lines());
     }
 }

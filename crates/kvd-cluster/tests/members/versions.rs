@@ -26,7 +26,8 @@ async fn an_old_leader_is_deposed_and_does_not_count_until_it_is_upgraded() {
 
     let leader = group.working_leader().await;
     let members = group.running[&leader].cluster.members();
-    assert!(members.iter().any(|member| member.id == alarm.member && member.behind > Some(0)), "{members:?}");
+    let refused = members.iter().find(|member| member.id == alarm.member).unwrap();
+    assert_eq!(refused.behind, None, "the leader has never heard from this member, so it cannot know its lag");
 
     group.network.set_level(old, LEVEL_OF_0_6);
     time::until("three current voters", async || health(&group).filter(|health| health.current == 3)).await;
