@@ -123,7 +123,7 @@ fn database_is_selected_by_flag_variable_or_profile() {
         (None, "import backup --database 1", 2, "", "is a kvd export of all databases"),
         (None, "export --db all --format cbor -f packed", 0, "", ""),
         (None, "import packed --database 1", 2, "", "is a kvd export of all databases"),
-        (Some("1"), "import backup", 8, "", "select the database `all`"),
+        (Some("1"), "import backup", 8, "", "`--db all` in kvcli"),
         (Some("1"), "import --db all backup", 0, "", ""),
         (Some("1"), "get a", 0, "one", ""),
     ] {

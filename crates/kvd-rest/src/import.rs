@@ -460,7 +460,8 @@ impl ImportReader {
 /// Returns the error for importing several databases into one, where keys with the same name would overwrite each
 /// other.
 fn merge_error(why: &str, target: Database) -> Problem {
-    let advice = "select the database `all` to import each item into its original database";
+    let advice =
+        "use `db=all` (`--db all` in kvcli) to import each item into its original database, or export only one";
     Problem::new(INVALID_ITEM, format!("{why}, which cannot be merged into database {target}: {advice}"))
 }
 

@@ -200,6 +200,7 @@ impl fmt::Display for Ready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut data = match self.policy.as_str() {
             IN_MEMORY => "data is lost when it stops".to_owned(),
+            _ if self.keys == 1 => "1 key loaded".to_owned(),
             _ => format!("{} keys loaded", self.keys),
         };
         data.extend(self.mended.iter().flat_map(|what| ["; ", what]));

@@ -375,10 +375,7 @@ fn startup_line_reports_repairs() {
     sandbox.kvd(&["stop"]).exits_with(0);
 
     let again = sandbox.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0).stdout;
-    assert!(
-        again.contains("(1 keys loaded; 00000000000000000001.snapshot is damaged, but no data is lost)"),
-        "{again}"
-    );
+    assert!(again.contains("(1 key loaded; 00000000000000000001.snapshot is damaged, but no data is lost)"), "{again}");
 }
 
 #[test]
