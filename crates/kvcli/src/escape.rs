@@ -51,7 +51,7 @@ impl EscapeStyle {
 pub(crate) fn unescape(text: &[u8], form: EscapeStyle) -> Result<Vec<u8>, BadEscape> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some(backslash) = rest.iter().position(|byte| *byte == b'\\') {
+    while let Some(backslash) = memchr::memchr(b'\\', rest) {
         bytes.extend_from_slice(&rest[..backslash]);
         let (letter, after) = rest[backslash + 1..].split_first().ok_or(BadEscape::TrailingBackslash)?;
         rest = after;
