@@ -72,7 +72,11 @@ $(CI_PARTS:%=ci-%): ci-%:
 
 RELEASE_CHECKS := $(CI_PARTS:%=ci-%) budgets cluster-faults cluster-upgrade test-libraries test-chart test-sources release test-release
 
+# Other variables would reach the clone, and could narrow a test that then counts as passed.
+OTHER_VARIABLES = $(strip $(foreach name,$(filter-out ONLY CARGO_TARGET_DIR,$(.VARIABLES)),$(if $(filter command,$(origin $(name))),$(name))))
+
 release-check: ## Test the last commit in a clone, and build and test its release, or run ONLY="some targets"; continues where it has stopped; needs root
+	$(if $(OTHER_VARIABLES),$(error make release-check accepts only ONLY and CARGO_TARGET_DIR: remove $(OTHER_VARIABLES)))
 	@bash dist/release-check.sh $(TARGET_DIR)/release-check '$(RELEASE_CHECKS)' '$(or $(ONLY),$(RELEASE_CHECKS))'
 
 uninstall: ## Remove what `make install` installed
