@@ -8,9 +8,7 @@ import argparse
 import contextlib
 import json
 import math
-import os
 import re
-import statistics
 import subprocess
 import sys
 import time
@@ -28,7 +26,7 @@ from workloads.rest_requests import RestRequest
 from workloads.store import NUMBERED_KEY, NUMBERED_VALUE, POLL_INTERVAL_S, START_INTERVAL_S, Store, check_commits, encode_sets
 
 from harness.checks import Failure, expect, wait_until
-from harness.commands import ENVIRONMENT, TARGET_DIR, output
+from harness.commands import TARGET_DIR, output
 from harness.process import Lab, temporary_lab
 from harness.programs import program
 from harness.usage import cpu_seconds, resident_bytes, suspended
@@ -395,32 +393,6 @@ def growth(run: Run) -> None:
             run.record_latency("while the store grows", side, end_period())
 
 
-def run_time_ms(command: list[str]) -> float:
-    """Times a command with posix_spawn, because the overhead of `subprocess` is significant in a run of 2 ms."""
-    discard_output = [(os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0)]
-
-    start = time.perf_counter()
-    _, status = os.waitpid(os.posix_spawn(command[0], command, ENVIRONMENT, file_actions=discard_output), 0)
-    seconds = time.perf_counter() - start
-
-    expect_equal(f"the exit status of {command[0]}", os.waitstatus_to_exitcode(status), 0)
-    return seconds * 1e3
-
-
-def command_line(run: Run) -> None:
-    stores = run.filled_stores(STORES, 2)
-    for side, store in turns(run.options.rounds, stores):
-        if side == KVD:
-            client = [str(store.lab.kvcli), "--url", store.url]
-        else:
-            client = [str(store.program.path.with_name(f"{side.name.lower()}-cli")), "-p", str(store.resp_port)]
-        command = [*client, "get", NUMBERED_KEY % 1]
-        expect_equal(f"the output of {client[0]}", output(*command), NUMBERED_VALUE % 1)
-
-        with pinned(CLIENT_CORES), store.alone(other for _, other in stores):
-            run.record("Run time, ms", side.name, statistics.median(run_time_ms(command) for _ in range(50)))
-
-
 PARTS: dict[str, Callable[[Run], None]] = {
     "requests": small_requests,
     "batches": batches,
@@ -431,7 +403,6 @@ PARTS: dict[str, Callable[[Run], None]] = {
     "connections": idle_connections,
     "snapshot": snapshot,
     "growth": growth,
-    "process": command_line,
 }
 
 

@@ -16,7 +16,6 @@ HEADINGS = {
     "connections": "Memory per idle connection",
     "snapshot": "Snapshots and restarts",
     "growth": "GETs while the store grows",
-    "process": "One get from the command line",
 }
 
 # The metrics that the chart shows.

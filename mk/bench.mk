@@ -2,7 +2,7 @@
 
 .PHONY: bench budgets bench-list bench-commands bench-collections bench-shapes bench-scaling bench-listing bench-aims \
 	bench-instructions bench-eviction bench-backups bench-mirror bench-failover bench-cluster bench-partitions bench-isolation \
-	bench-unpipelined bench-defaults bench-chart kvd-bench
+	bench-unpipelined bench-defaults bench-kvcli bench-chart kvd-bench
 
 bench: ## Compare the engine with other maps; takes a minute, 1 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -54,6 +54,9 @@ bench-unpipelined: kvd-bench $(RELEASE_BUILD) #: Check unpipelined requests (or 
 
 bench-defaults: $(RELEASE_BUILD) #: Compare the default settings with Valkey's under a plain valkey-benchmark, on shared cores; takes 2 minutes
 	$(call benchmark,defaults) $(bench_peers) $(bench_rounds) $(call bench_output,defaults.json)
+
+bench-kvcli: $(RELEASE_BUILD) #: Time kvcli's get, set, import and export beside valkey-cli and BASELINE; takes 2 minutes
+	$(call benchmark,command_line) $(bench_peers) $(bench_rounds) $(addprefix --baseline=,$(BASELINE))
 
 bench-collections: $(RELEASE_BUILD) #: Compare the CPU time and memory of collections with up to 5 million members with Valkey and Redis; takes 15 minutes
 	$(call benchmark,data_types) $(bench_peers) $(bench_rounds) $(bench_only)
