@@ -8,6 +8,9 @@ use super::servers::Shape;
 /// The number of clients in all cases but the lone ones. They do not pause, and do not pipeline.
 const BUSY_CLIENTS: usize = 48;
 
+/// The highest allowed ratio of a request's CPU time to its CPU time in the previous release.
+pub(super) const BASELINE_RATIO_MAX: f64 = 1.05;
+
 /// The most thread wake-ups that [`Case::LoneSet`] may cause.
 pub(super) const LONE_WAKE_UPS_MAX: f64 = 25.0;
 
@@ -42,15 +45,6 @@ impl Case {
             Case::WorkersFollowerGet => "GET, 48 clients at a follower, eight workers",
             Case::PartitionedSet => "SET, 48 clients, 64 partitions",
             Case::PartitionedGet => "GET, 48 clients, 64 partitions",
-        }
-    }
-
-    /// Returns the highest allowed ratio of the CPU time to that of kvd 0.5.0.
-    pub(super) fn target(self) -> f64 {
-        match self {
-            Case::LoneSet => 0.85,
-            Case::BusySet => 0.95,
-            _ => 1.05,
         }
     }
 

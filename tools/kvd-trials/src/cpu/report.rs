@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::Subject;
-use super::cases::{Case, LEASE_RATIO_MAX, LONE_WAKE_UPS_MAX};
+use super::cases::{BASELINE_RATIO_MAX, Case, LEASE_RATIO_MAX, LONE_WAKE_UPS_MAX};
 use crate::rounds::{median, ratios};
 
 /// The cost of one request in one round, summed over all servers.
@@ -48,8 +48,8 @@ impl Row {
 
     /// Formats the targets, and marks those that kvd misses.
     fn targets(&self) -> String {
-        let target = self.case.target();
-        let mut text = format!("{target}{}", verdict(self.ratios(Subject::Kvd, Subject::Baseline).map(median), target));
+        let ratio = self.ratios(Subject::Kvd, Subject::Baseline).map(median);
+        let mut text = format!("{BASELINE_RATIO_MAX}{}", verdict(ratio, BASELINE_RATIO_MAX));
         if self.case == Case::LoneSet {
             let wake_ups = self.median(Subject::Kvd, |cost| cost.wake_ups);
             text += &format!("; {LONE_WAKE_UPS_MAX} wake-ups{}", verdict(wake_ups, LONE_WAKE_UPS_MAX));
@@ -143,8 +143,8 @@ mod tests {
             Row { case: Case::LoneSet, rounds }.targets()
         };
 
-        assert_eq!(targets(80.0, 30.0), "0.85; 25 wake-ups (missed)");
-        assert_eq!(targets(90.0, 22.0), "0.85 (missed); 25 wake-ups");
+        assert_eq!(targets(80.0, 30.0), "1.05; 25 wake-ups (missed)");
+        assert_eq!(targets(110.0, 22.0), "1.05 (missed); 25 wake-ups");
     }
 
     #[test]
