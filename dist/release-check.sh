@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes targets in a clone of the last commit, so that neither ignored files nor later edits can affect them. The clone records
-# the targets that have passed, and a later run for the same commit skips them.
+# the targets that have passed, and a later run for the same commit skips them. A failure is recorded too, so that a flaky test
+# cannot pass on a retry.
 # Usage: release-check.sh CLONE 'REQUIRED TARGETS' 'SELECTED TARGETS'
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -29,6 +30,8 @@ if [[ ! -d $passed ]]; then
     mkdir -p "$passed"
 fi
 
+[[ ! -e $passed/failure ]] || fail "commit $commit has failed make $(<"$passed/failure"): commit a fix, or delete $clone to start again"
+
 # The clone inherits no options of make.
 unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR ONLY
 for target in "${selected[@]}"; do
@@ -39,7 +42,10 @@ for target in "${selected[@]}"; do
 
     echo "== make $target"
     started=$SECONDS
-    make --no-print-directory -C "$clone" "$target"
+    if ! make --no-print-directory -C "$clone" "$target"; then
+        echo "$target" >"$passed/failure"
+        exit 1
+    fi
     touch "$passed/$target"
     echo "== make $target has passed in $(((SECONDS - started) / 60)) minutes"
 done
