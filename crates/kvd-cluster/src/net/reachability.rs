@@ -119,11 +119,15 @@ impl View {
         self.count(LinkState::Steady, other) > other.count(LinkState::Doubtful, self)
     }
 
-    /// Returns the number of links that are at least in `state` in both directions, among those to the members that `other` links
-    /// to as well. Members learn of a change of the membership at different times.
+    /// Returns the number of shared links that are at least in `state` in both directions.
     fn count(&self, state: LinkState, other: &View) -> usize {
-        let shared = self.links.iter().filter(|(address, _)| other.links.contains_key(*address));
-        shared.filter(|(_, link)| link.both_ways >= state).count()
+        self.shared_links(other).filter(|(_, link)| link.both_ways >= state).count()
+    }
+
+    /// Returns the links to the members that `other` links to as well. Members learn of a change of the membership at different
+    /// times.
+    fn shared_links(&self, other: &View) -> impl Iterator<Item = (&String, &Link)> {
+        self.links.iter().filter(|(address, _)| other.links.contains_key(*address))
     }
 }
 
@@ -242,11 +246,25 @@ impl Reachability {
         !self.better_members().is_empty()
     }
 
-    /// Returns whether a member has working links to fewer members than this one, so that it should not get the leadership.
-    /// A member that has just returned is not judged, because the others may not have probed it yet.
+    /// Returns whether a member has more broken links to running members than this one, so that it should not get the leadership.
+    /// Doubtful links do not count, because one lost probe would otherwise hide a lasting fault. A member that has just returned
+    /// is not judged, because the others may not have probed it yet.
     pub(crate) fn is_worse(&self, address: &str) -> bool {
         let running = self.neighbours.get(address).filter(|other| other.is_running);
-        running.and_then(Neighbour::view).is_some_and(|other| self.view().is_better_than(other))
+        let Some(other) = running.and_then(Neighbour::view) else { return false };
+
+        let own = self.view();
+        self.fault_count(other, &own) > self.fault_count(&own, other)
+    }
+
+    /// Returns the number of broken links in `view` to running members that `other` links to as well.
+    fn fault_count(&self, view: &View, other: &View) -> usize {
+        let is_fault = |(address, link): &(&String, &Link)| {
+            // The member at the far end reports its own direction a tick sooner than `view` does.
+            let incoming = self.view_of(address).map_or(link.both_ways, |far| far.outgoing(&view.address));
+            link.outgoing.min(incoming) == LinkState::Broken && self.is_running(address)
+        };
+        view.shared_links(other).filter(is_fault).count()
     }
 }
 

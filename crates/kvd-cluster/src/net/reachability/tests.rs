@@ -167,6 +167,27 @@ fn leadership_goes_to_the_best_connected_member_and_requests_find_a_relay() {
     });
 }
 
+#[test]
+fn a_member_with_a_broken_link_stays_worse_while_probes_on_other_links_are_lost() {
+    for seed in 0..200 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let size = random.random_range(3..=5);
+        let mut world = World::settled(size, Rule::Shipped, &mut random);
+        let cut = BTreeSet::from([(1, 2), (2, 1)]);
+        world.broken = cut.clone();
+        world.run(SETTLED_TICKS);
+
+        let lost = (random.random_range(0..size), random.random_range(0..size));
+        world.broken.insert(lost);
+        for tick in 0..SETTLED_TICKS {
+            world.run(1);
+            world.broken = cut.clone();
+            assert!(world.members[0].is_worse(ADDRESSES[1]), "seed {seed}: {tick} ticks after the loss of {lost:?}");
+        }
+        assert_eq!(world.leaders, [0], "seed {seed}");
+    }
+}
+
 /// Stops, pauses or isolates a follower, and lets each of its links return up to two ticks late. Returns whether the leadership
 /// has moved, or the leader has raised an alarm about a link or would refuse a transfer.
 fn is_disturbed_by_an_outage(rule: Rule, seed: u64) -> bool {
