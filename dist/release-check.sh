@@ -32,8 +32,10 @@ fi
 
 [[ ! -e $passed/failure ]] || fail "commit $commit has failed make $(<"$passed/failure"): commit a fix, or delete $clone to start again"
 
-# The clone inherits no options of make.
-unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR ONLY
+# The clone inherits no options of make, and no variables that replace its programs or narrow its tests.
+unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR OLDER TRIALS PROFILE
+unset ONLY ARGS SUITE MODE CASE BEHAVIOUR NO_KILL FAULT PLANT READS PARTITIONS RUNS MEMBERS STORE_MB LINK_MBIT RTT_MS
+export -n SECONDS
 for target in "${selected[@]}"; do
     if [[ -e $passed/$target ]]; then
         echo "== make $target has passed already"
