@@ -54,8 +54,18 @@ impl Cluster {
         let lacks_follower_disks = self.engine.is_disk_full() && !self.log.is_full();
         if 2 * unwritable.len() >= voters.len() || lacks_follower_disks {
             refusals.extend(unwritable.into_iter().filter(|refusal| refusal.member != self.id()));
+        } else if self.needs_all_disks(&voters) {
+            let is_nearly_full = |refusal: &Alarm| refusal.member != self.id() && refusal.detail == DISK_NEARLY_FULL;
+            refusals.extend(unwritable.into_iter().filter(is_nearly_full));
         }
         refusals
+    }
+
+    /// Returns whether so many followers are short of disk space that the leader leaves none of them behind.
+    fn needs_all_disks(&self, voters: &[&MemberInfo]) -> bool {
+        let has_space = |id| self.status_of(id).is_some_and(|status| status.shortage.is_none());
+        let spare = voters.iter().filter(|voter| voter.id != self.id() && has_space(voter.id));
+        spare.count() < voters.len() / 2
     }
 
     /// Returns the refusal that a voter causes if a quorum needs it.
