@@ -35,6 +35,7 @@ fi
 # The clone inherits no options of make, and no variables that replace its programs or narrow its tests.
 unset MAKEFLAGS CARGO_TARGET_DIR BIN_DIR OLDER TRIALS PROFILE
 unset ONLY ARGS SUITE MODE CASE BEHAVIOUR NO_KILL FAULT PLANT READS PARTITIONS RUNS MEMBERS STORE_MB LINK_MBIT RTT_MS
+unset SEED JOBS "${!KVD_@}"
 export -n SECONDS
 for target in "${selected[@]}"; do
     if [[ -e $passed/$target ]]; then
