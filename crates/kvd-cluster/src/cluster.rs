@@ -17,6 +17,7 @@ use tracing::{Span, warn};
 
 use crate::log::Log;
 use crate::net::peers::Peers;
+use crate::net::quorum_space::QuorumSpace;
 use crate::net::reachability::Reachability;
 use crate::net::transfer::{Download, Uploads};
 use crate::protocol::control::Peer;
@@ -59,6 +60,7 @@ pub struct Cluster {
     pub(crate) read_context: Arc<reads::ReadContext>,
     pub(crate) reads: Reads,
     pub(crate) peers: Peers,
+    pub(crate) quorum_space: Arc<QuorumSpace>,
     /// The links between the servers. A replica shares them with the node group.
     pub(crate) reachability: watch::Sender<Reachability>,
     /// Whether this member is a replica of a partition.

@@ -54,18 +54,12 @@ impl Cluster {
         let lacks_follower_disks = self.engine.is_disk_full() && !self.log.is_full();
         if 2 * unwritable.len() >= voters.len() || lacks_follower_disks {
             refusals.extend(unwritable.into_iter().filter(|refusal| refusal.member != self.id()));
-        } else if self.needs_all_disks(&voters) {
-            let is_nearly_full = |refusal: &Alarm| refusal.member != self.id() && refusal.detail == DISK_NEARLY_FULL;
-            refusals.extend(unwritable.into_iter().filter(is_nearly_full));
+        } else if !unwritable.is_empty() {
+            let needed = self.quorum_space.needed_followers();
+            let blocks_writes = |refusal: &Alarm| refusal.code == "disk" && needed.contains(&refusal.member);
+            refusals.extend(unwritable.into_iter().filter(blocks_writes));
         }
         refusals
-    }
-
-    /// Returns whether so many followers are short of disk space that the leader leaves none of them behind.
-    fn needs_all_disks(&self, voters: &[&MemberInfo]) -> bool {
-        let has_space = |id| self.status_of(id).is_some_and(|status| status.shortage.is_none());
-        let spare = voters.iter().filter(|voter| voter.id != self.id() && has_space(voter.id));
-        spare.count() < voters.len() / 2
     }
 
     /// Returns the refusal that a voter causes if a quorum needs it.

@@ -76,6 +76,16 @@ impl QuorumSpace {
         self.is_full.load(Ordering::Relaxed) && self.is_leader() // Relaxed: the flag guards no other data
     }
 
+    /// Returns the followers that must each have space for a write, because the others are too few.
+    pub(crate) fn needed_followers(&self) -> Vec<u64> {
+        let Some(Credits { mut followers, required }) = self.update() else { return Vec::new() };
+        followers.retain(|(_, credit)| !credit.is_stuck);
+        if followers.len() > required {
+            return Vec::new();
+        }
+        followers.into_iter().map(|(id, _)| id).collect()
+    }
+
     fn is_leader(&self) -> bool {
         self.applier.upgrade().is_some_and(|applier| applier.current_leadership().is_some())
     }
