@@ -6,7 +6,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_journal::{LogEntry, Reservation};
+use kvd_journal::{BatchSize, LogEntry, Purpose, Reservation, ReserveError};
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
@@ -24,6 +24,8 @@ pub(crate) enum Command {
     Truncate { after: Revision, done: oneshot::Sender<io::Result<()>> },
     /// Allocates disk space, and then calls the callback.
     EnsureSpace(Box<dyn FnOnce() + Send>),
+    /// Reserves disk space, and allocates it first if necessary.
+    Reserve { size: BatchSize, purpose: Purpose, done: oneshot::Sender<Result<Reservation, ReserveError>> },
     /// Fsyncs the log's own segment, and reports whether that succeeded.
     Sync(mpsc::Sender<bool>),
     /// Flushes and closes the log.

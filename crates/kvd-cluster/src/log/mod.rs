@@ -88,6 +88,8 @@ struct State {
     hard_state: HardState,
     /// The highest index that has been fsynced.
     durable: u64,
+    /// The journal's written bytes at the end of that entry.
+    durable_bytes: u64,
     /// The highest index that has been applied to the store.
     applied: u64,
     /// The error that stopped the log permanently.
@@ -130,6 +132,7 @@ impl Log {
             purged,
             hard_state,
             durable: writer.durable().0,
+            durable_bytes: writer.space().written_bytes(),
             applied: 0,
             failure: None,
             is_blocked: false,
@@ -269,7 +272,10 @@ impl Log {
     pub(crate) fn note_appended(&self, appended: Appended) {
         let mut state = self.state();
         match appended {
-            Appended::Through(index) => state.durable = index.0,
+            Appended::Through(index) => {
+                state.durable = index.0;
+                state.durable_bytes = self.0.space.written_bytes();
+            }
             Appended::Failed(reason) => _ = state.failure.get_or_insert(reason),
         }
         state.trim(self.0.newest_bytes_max);

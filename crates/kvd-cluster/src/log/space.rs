@@ -6,8 +6,8 @@ use kvd_journal::{BatchSize, Encoded, JournalSpace, Purpose, Reservation, Reserv
 use kvd_types::Revision;
 use tokio::sync::oneshot;
 
-use super::Log;
 use super::inbox::Command;
+use super::{Log, State};
 use crate::protocol::wire::LogSpace;
 
 impl Log {
@@ -36,20 +36,15 @@ impl Log {
     }
 
     async fn reserve(&self, size: BatchSize, purpose: Purpose) -> Result<Reservation, ReserveError> {
-        loop {
-            let last = Revision(self.state().last.map_or(0, |last| last.index));
-            match self.0.space.reserve(size, purpose, last) {
-                Err(ReserveError::Wait { .. } | ReserveError::Behind) => {
-                    let (done, allocated) = oneshot::channel();
-                    // Ignore the error if the caller has stopped waiting.
-                    self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
-                    if allocated.await.is_err() {
-                        return Err(ReserveError::Failed);
-                    }
-                }
-                reserved => return reserved,
-            }
+        let last = Revision(self.state().last.map_or(0, |last| last.index));
+        let mut reserved = self.0.space.reserve(size, purpose, last);
+
+        while let Err(ReserveError::Wait { .. } | ReserveError::Behind) = reserved {
+            let (done, repeated) = oneshot::channel();
+            self.send(Command::Reserve { size, purpose, done });
+            reserved = repeated.await.unwrap_or(Err(ReserveError::Failed));
         }
+        reserved
     }
 
     /// Blocks until a writer whose reservation was rejected may retry.
@@ -73,11 +68,23 @@ impl Log {
         }
     }
 
-    /// Returns the size of the entries after `index`, or `None` if they are not all cached.
-    pub(crate) fn bytes_after(&self, index: u64) -> Option<u64> {
+    /// Returns the [`written_bytes`](JournalSpace::written_bytes) at the end of the entry at `index`, even if that entry has yet
+    /// to be written. The entries between it and the last durable one count without their record headers. Returns `None` if the
+    /// later entries are not all cached.
+    pub(crate) fn position_of(&self, index: u64) -> Option<u64> {
         let state = self.state();
-        let count = state.last.map_or(0, |last| last.index).saturating_sub(index);
-        let first = state.newest.len().checked_sub(count as usize)?;
-        Some(state.newest.range(first..).map(|entry| entry.encoded.size().bytes() as u64).sum())
+        let pending_bytes = state.bytes_between(state.durable, index)?;
+        let later_bytes = state.bytes_between(index, state.durable)?;
+        Some((state.durable_bytes + pending_bytes).saturating_sub(later_bytes))
+    }
+}
+
+impl State {
+    /// Returns the size of the entries after `after` and up to `through`, or `None` if they are not all cached.
+    fn bytes_between(&self, after: u64, through: u64) -> Option<u64> {
+        let following = self.last.map_or(0, |last| last.index).saturating_sub(after);
+        let first = self.newest.len().checked_sub(following as usize)?;
+        let entries = self.newest.range(first..).take(through.saturating_sub(after) as usize);
+        Some(entries.map(|entry| entry.encoded.size().bytes() as u64).sum())
     }
 }

@@ -1,14 +1,17 @@
 //! Runs openraft's storage test suite against the log, and checks that a vote is fsynced before it is acknowledged.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
+use std::pin::pin;
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_failpoints::{Fault, inject_in_process};
-use kvd_journal::{Disk, Options, Policy};
+use kvd_journal::{Disk, Options, Policy, ReserveError};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Epoch, Revision};
 use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
@@ -16,7 +19,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
-use super::{Log, READ_BYTES, SharedThread};
+use super::{Command, Log, READ_BYTES, SharedThread};
 use crate::log::Store;
 use crate::offline::bootstrap::join;
 use crate::protocol::control::{ControlEntry, HardState, LogPosition, WireVote, from_bytes};
@@ -280,6 +283,46 @@ async fn every_read_of_openraft_is_bounded_in_bytes() {
 
     let whole: Vec<Entry> = log.stream(1, 11).try_collect().await.unwrap();
     assert_eq!(total_bytes(&whole), total_bytes(&appended));
+}
+
+/// A follower can acknowledge an entry before its leader has written it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_entry_has_its_position_before_it_is_written() {
+    const ENTRY_BYTES: u64 = 10_000;
+    let mut log = open(&SimDisk::new());
+    let entry = |index| proposal(1, index, ENTRY_BYTES as usize);
+    let positions =
+        |log: &Log| [0, 1, 2, 3].map(|index| (log.position_of(index).unwrap() + ENTRY_BYTES / 2) / ENTRY_BYTES);
+    log.append([entry(1)], IOFlushed::noop()).await.unwrap();
+    assert!(log.wait_for(1));
+
+    // The writer thread runs this callback, and so writes nothing until it returns.
+    let (resume, resumed) = channel();
+    log.send(Command::EnsureSpace(Box::new(move || resumed.recv().unwrap())));
+    log.append([entry(2), entry(3)], IOFlushed::noop()).await.unwrap();
+    assert_eq!(positions(&log), [0, 1, 2, 3]);
+
+    resume.send(()).unwrap();
+    assert!(log.wait_for(3));
+    assert_eq!(positions(&log), [0, 1, 2, 3]);
+    assert_eq!(log.position_of(3), Some(log.space().written_bytes()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_allocation_fails_however_late_its_task_runs() {
+    let disk = SimDisk::new();
+    let log = open(&disk);
+    disk.set_capacity(disk.used());
+
+    let (resume, resumed) = channel();
+    log.send(Command::EnsureSpace(Box::new(move || resumed.recv().unwrap())));
+    let mut allocation = pin!(log.allocate(3 << 20));
+    assert_matches!(allocation.as_mut().now_or_never(), None);
+
+    resume.send(()).unwrap();
+    log.ensure_space();
+    log.ensure_space();
+    assert_matches!(allocation.now_or_never(), Some(Err(ReserveError::DiskFull { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]

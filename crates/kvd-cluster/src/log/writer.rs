@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::{
-    Batch, Error, LogEntry, Purpose, Reservation, ReserveError, SHARED_BYTES_MAX, SharedJournal, Writer,
+    Batch, BatchSize, Error, LogEntry, Purpose, Reservation, ReserveError, SHARED_BYTES_MAX, SharedJournal, Writer,
 };
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
@@ -66,16 +66,21 @@ impl LogWriter {
 
     /// Executes all queued commands and fsyncs the log's own segment. Returns `false` if the log must be closed.
     pub(super) fn run_commands(&mut self) -> bool {
+        let mut has_just_allocated = false;
         while let Some(command) = self.inbox().next() {
             if let Command::Close = command {
                 self.flush();
                 return false;
             }
+            has_just_allocated = matches!(command, Command::EnsureSpace(_));
             self.execute(command);
         }
 
-        self.flush();
-        self.ensure_space();
+        // Another allocation would end a refusal before the thread that asked for the space has seen it.
+        if !has_just_allocated {
+            self.flush();
+            self.ensure_space();
+        }
         true
     }
 
@@ -172,6 +177,11 @@ impl LogWriter {
                 self.ensure_space();
                 done();
             }
+            Command::Reserve { size, purpose, done } => {
+                self.flush();
+                // If the caller has stopped waiting, the reservation is released.
+                drop(done.send(self.allocate_and_reserve(size, purpose)));
+            }
             Command::Sync(done) => {
                 // The shared journal is about to drop its copies. The mark proves that the records are durable, so that
                 // recovery does not mistake later damage to them for a torn write.
@@ -261,6 +271,16 @@ impl LogWriter {
             Err(error) if error.is_transient() => {}
             Err(error) => self.fail(&error),
         }
+    }
+
+    /// Only this thread is sure to see that the disk has refused the space, because the next allocation ends the refusal.
+    fn allocate_and_reserve(&mut self, size: BatchSize, purpose: Purpose) -> Result<Reservation, ReserveError> {
+        let attempt = |writer: &Writer| writer.space().reserve(size, purpose, writer.last());
+        // A rejected attempt tells the allocation how much space is wanted.
+        attempt(&self.writer).or_else(|_| {
+            self.ensure_space();
+            attempt(&self.writer)
+        })
     }
 
     /// Marks the log as failed. The member neither votes nor accepts entries until it restarts.

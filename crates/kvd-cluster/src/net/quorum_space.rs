@@ -118,8 +118,7 @@ impl QuorumSpace {
             return Some(Credit { is_full: true, is_stuck, ..Credit::default() });
         }
 
-        let written = self.log.space().written_bytes();
-        let position = written.saturating_sub(self.log.bytes_after(last)?);
+        let position = self.log.position_of(last)?;
         let write_limit = (position + free_bytes).saturating_sub(headroom_bytes);
         let delete_limit = (position + free_bytes).saturating_sub(headroom_bytes / CONTROL_SHARE);
         Some(Credit { position, write_limit, delete_limit, is_full, is_stuck })

@@ -3,7 +3,7 @@
 
 use std::assert_matches;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvd_cluster::{Cluster, Halt, MemberInfo};
@@ -163,6 +163,37 @@ async fn a_write_that_no_follower_can_store_is_refused() {
     group.put("large", &"x".repeat(3 << 20)).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_followers_refusal_is_reported_while_the_other_is_low_on_space() {
+    let _alone = INJECTION_LOCK.read().await;
+    let group = group_of(3).await;
+    let (leader, followers) = group.roles().await;
+    let leader = &group.running[&leader];
+    for (machine, free_bytes) in followers.iter().zip([1 << 20, 5 << 20]) {
+        group.disks[machine].set_capacity(group.disks[machine].used() + free_bytes);
+    }
+
+    // The followers report their disks in their responses to heartbeats.
+    let changed = Instant::now();
+    let have_reported = async || {
+        let age = changed.elapsed();
+        let is_recent = |member: &MemberInfo| member.is_leader || member.last_contact.is_some_and(|last| last < age);
+        leader.cluster.members().iter().all(is_recent).then_some(())
+    };
+    until("the followers' reports", have_reported).await;
+
+    assert_matches!(write(&leader.engine, "large", &"x".repeat(3 << 20)).await, Err(Error::DiskFull { .. }));
+    group.put("small", "1").await;
+
+    let nearly_full = group.running[&followers[0]].cluster.id();
+    let is_reported = async || {
+        let health = leader.cluster.health()?;
+        let causes = Vec::from_iter(health.refusals.iter().map(|refusal| (refusal.member, &*refusal.code)));
+        (health.alarms.is_empty() && causes == [(nearly_full, "disk")]).then_some(())
+    };
+    until("a refusal that outlasts the alarm", is_reported).await;
+}
+
 async fn delete(engine: &Engine, name: &str) {
     let position = {
         let mut worker = engine.worker();
@@ -200,7 +231,13 @@ async fn writes_in_flight_commit_when_the_followers_fill() {
         join_all((0..16).map(write_until_refused)).await;
 
         delete(&engine, "old").await;
+
+        // The refusal ends if a follower regains space by purging its log, so the store must keep growing.
+        let mut added = 0;
         let is_reported = async || {
+            added += 1;
+            let written = write(&engine, &format!("added{added}"), &value).await;
+            assert_matches!(written, Ok(_) | Err(Error::DiskFull { .. }));
             let refusals = group.running[&leader].cluster.health()?.refusals;
             refusals.iter().any(|refusal| refusal.code == "disk").then_some(())
         };
@@ -227,7 +264,11 @@ async fn a_follower_keeps_its_alarm_while_a_large_entry_does_not_fit() {
 
     // Without further attempts to append the entry, the journal no longer counts as full.
     // The leader's request for space also raises the alarm briefly, so the first cut can precede the entry.
-    let has_no_alarm = async || group.running[&follower].cluster.own_alarm().is_none().then_some(());
+    // The cut itself can raise another alarm.
+    let has_no_alarm = async || {
+        let alarm = group.running[&follower].cluster.own_alarm();
+        alarm.is_none_or(|alarm| alarm.code != "disk-full").then_some(())
+    };
     let outlasts_cut = async || {
         group.network.heal();
         group.alarm(follower, "disk-full").await;
