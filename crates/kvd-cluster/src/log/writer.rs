@@ -276,7 +276,7 @@ impl LogWriter {
     /// Only this thread is sure to see that the disk has refused the space, because the next allocation ends the refusal.
     fn allocate_and_reserve(&mut self, size: BatchSize, purpose: Purpose) -> Result<Reservation, ReserveError> {
         let attempt = |writer: &Writer| writer.space().reserve(size, purpose, writer.last());
-        // A rejected attempt tells the allocation how much space is wanted.
+        // A rejected attempt records its size, which `ensure_space` then allocates.
         attempt(&self.writer).or_else(|_| {
             self.ensure_space();
             attempt(&self.writer)
