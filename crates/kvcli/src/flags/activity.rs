@@ -68,14 +68,11 @@ pub(crate) struct Top {
 /// In a pipe, each request is one tab-separated line: ID, time, microseconds, protocol, operation, client, database,
 /// the number of omitted keys, and then one field for each key.
 #[derive(Debug, Args)]
-#[command(
-    alias = "slowlog",
-    after_help = "\
+#[command(after_help = "\
 Examples:
   kvcli slow
   kvcli slow -n 100 -o ndjson
-  kvcli slow --reset"
-)]
+  kvcli slow --reset")]
 pub(crate) struct Slow {
     /// Show at most this many requests
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = limit)]

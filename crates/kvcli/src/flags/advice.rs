@@ -7,7 +7,7 @@ use clap::CommandFactory as _;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::Cli;
+use super::{Cli, all_commands};
 
 /// Entries of (command, unrecognized words, tip). An empty command matches an unknown subcommand, and `*` matches any
 /// word that is not a flag.
@@ -238,7 +238,7 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
 /// Names the commands that differ least from `word`, or the actions of `parent` if it is not empty. clap's own measure also finds
 /// unrelated commands, some of which delete data.
 fn similar_commands(parent: &str, word: &str) -> Option<String> {
-    let cli = Cli::command();
+    let cli = all_commands();
     let parent = cli.find_subcommand(parent).unwrap_or(&cli);
     let edits_max = if word.len() < LONG_WORD_BYTES { 1 } else { 2 };
 
@@ -263,7 +263,7 @@ fn similar_commands(parent: &str, word: &str) -> Option<String> {
 fn action_tip(command: &str, words: &[OsString]) -> Option<&'static str> {
     let (_, tip) = ACTION_TIPS.iter().find(|(name, _)| *name == command)?;
 
-    let cli = Cli::command();
+    let cli = all_commands();
     let actions = cli.find_subcommand(command)?;
     let has_action = words.iter().any(|word| actions.find_subcommand(word).is_some());
     (!has_action).then_some(tip)

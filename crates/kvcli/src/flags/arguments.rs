@@ -313,7 +313,7 @@ pub(crate) struct Set {
     pub(crate) dry_run: bool,
 }
 
-/// Key-value pairs and the options that apply to all of them.
+// Key-value pairs and the options that apply to all of them. A doc comment would replace the description of `set`.
 #[derive(Debug, Args)]
 pub(crate) struct Pairs {
     #[command(flatten)]
@@ -332,7 +332,8 @@ pub(crate) struct Pairs {
     pub(crate) content_type: Option<String>,
 }
 
-/// The precondition for pairs that have none of their own. It is checked atomically with the write.
+// The precondition for pairs that have none of their own. It is checked atomically with the write. A doc comment would replace
+// the description of a command.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct Condition {

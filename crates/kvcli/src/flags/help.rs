@@ -2,7 +2,7 @@
 
 use clap::CommandFactory as _;
 
-use super::Cli;
+use super::{Cli, all_commands};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -63,7 +63,7 @@ pub(super) fn shell_parser() -> clap::Command {
 fn parser(introduction: &str, footer: &str) -> clap::Command {
     let program = Cli::command();
     let heading = program.get_styles().get_header();
-    let commands = command_list(&program);
+    let commands = command_list(&all_commands());
 
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{introduction}\n\n{commands}\

@@ -18,6 +18,7 @@ mod prefixes;
 mod redis;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod usage;
 
 use std::ffi::OsString;
@@ -41,6 +42,7 @@ pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, RedisOptions};
 pub(crate) use placement::{Doubt, options_in_values};
 pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
+pub(crate) use tree::{all_commands, commands_to_complete};
 pub(crate) use usage::{Usage, Use};
 
 /// Command-line client for the kvd key-value store
@@ -72,7 +74,8 @@ impl Cli {
     /// Parses the process arguments. On a usage error, prints it and exits.
     pub(crate) fn parse_args() -> Cli {
         let words: Vec<OsString> = std::env::args_os().collect();
-        Cli::parse_words(help::program_parser(), &words).unwrap_or_else(|error| error.exit())
+        Cli::parse_words(tree::named_commands(&words), help::program_parser, &words)
+            .unwrap_or_else(|error| error.exit())
     }
 
     /// Parses a line of `kvcli shell`. It accepts the usual arguments of `kvcli`, and `begin`, `commit` and `rollback`
@@ -86,17 +89,26 @@ impl Cli {
             _ => {}
         }
 
-        Cli::parse_words(help::shell_parser(), &words)
+        Cli::parse_words(tree::named_commands(&words).no_binary_name(true), help::shell_parser, &words)
     }
 
-    fn parse_words(parser: clap::Command, words: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut parser = placement::allow_dashes_in_keys(parser, words);
-        let matches = parser.try_get_matches_from_mut(words).map_err(|error| advice::advise(error, words))?;
+    /// Parses `words` with the `reduced` parser. Only the `complete` parser can show the help or explain an error.
+    fn parse_words(
+        reduced: clap::Command,
+        complete: fn() -> clap::Command,
+        words: &[OsString],
+    ) -> Result<Cli, clap::Error> {
+        let parse = |parser| {
+            let mut parser = placement::allow_dashes_in_keys(parser, words);
+            parser.try_get_matches_from_mut(words).map(|matches| (parser, matches))
+        };
+        let parsed = parse(reduced).or_else(|_| parse(complete()));
+        let (mut parser, matches) = parsed.map_err(|error| advice::advise(error, words))?;
         let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
 
         let names = placement::subcommands(&matches);
         let words = if parser.is_no_binary_name_set() { words } else { &words[1..] };
-        let mut doubts = placement::overridden_options(&names, words)?;
+        let mut doubts = placement::overridden_options(&parser, &names, words)?;
 
         let taken_as_data = match &cli.command {
             Command::Redis(redis) => placement::options_in_redis_command(redis, words),
@@ -108,6 +120,7 @@ impl Cli {
 }
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Command {
     /// Print the values of keys
     ///
@@ -414,6 +427,7 @@ Examples:
 
     Top(Top),
 
+    #[command(alias = "slowlog")]
     Slow(Slow),
 
     Clients(Clients),

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::iter::successors;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
+use clap::{Arg, ArgMatches, Command, ValueEnum as _};
 
-use super::{Cli, Format, Redis};
+use super::{Format, Redis};
 
 /// The global options that select the data that a command uses.
 const SELECTING: [&str; 5] = ["url", "profile", "db", "tx", "key-format"];
@@ -27,8 +27,14 @@ impl Doubt {
 
 /// Lets keys and prefixes start with a dash if the line has `--key-format`. On other lines, such a word more likely follows an
 /// empty variable, as in `--prefix $EMPTY --yes`.
-pub(super) fn allow_dashes_in_keys(parser: Command, words: &[OsString]) -> Command {
-    if has_key_format(words) { with_dashes_in_keys(parser) } else { parser }
+pub(super) fn allow_dashes_in_keys(mut parser: Command, words: &[OsString]) -> Command {
+    if !has_key_format(words) {
+        return parser;
+    }
+
+    // A command has no arguments until it is built.
+    parser.build();
+    with_dashes_in_keys(parser)
 }
 
 fn has_key_format(words: &[OsString]) -> bool {
@@ -52,9 +58,13 @@ pub(super) fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 }
 
 /// Checks the global options on both sides of a subcommand, because clap checks each side separately and keeps the last value.
-/// Returns a doubt for each overridden option. `words` excludes the program's name.
-pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<Vec<Doubt>, clap::Error> {
-    // Parsing again takes a fifth of a short command's time, so it is skipped unless both sides can have an option.
+/// Returns a doubt for each overridden option. `parser` must have parsed `words`, which exclude the program's name.
+pub(super) fn overridden_options(
+    parser: &Command,
+    names: &[&str],
+    words: &[OsString],
+) -> Result<Vec<Doubt>, clap::Error> {
+    // The line is parsed again only if both sides can have an option.
     let is_option = |word: &&OsString| word.as_encoded_bytes().starts_with(b"-");
     let has_one_side = !words.iter().take(names.len()).any(|word| is_option(&word));
     let has_one_option = words.iter().filter(is_option).count() == 1;
@@ -62,10 +72,8 @@ pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<V
         return Ok(Vec::new());
     }
 
-    let program = Cli::command().no_binary_name(true).mut_args(|option| option.global(false));
-    let program = allow_dashes_in_keys(program, words);
-    let options: Vec<Arg> = program.get_arguments().cloned().collect();
-    let matches = with_own_copies(program, &options).try_get_matches_from(words)?;
+    let options: Vec<Arg> = parser.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
+    let matches = with_separate_options(parser.clone()).no_binary_name(true).try_get_matches_from(words)?;
     let values = |id: &str| -> Vec<String> {
         let sides = successors(Some(&matches), |side| side.subcommand().map(|(_, next)| next));
         let sides = sides.filter(|side| side.value_source(id) == Some(ValueSource::CommandLine));
@@ -86,9 +94,9 @@ pub(super) fn overridden_options(names: &[&str], words: &[OsString]) -> Result<V
     Ok(doubts)
 }
 
-/// Gives each subcommand its own copy of the options, so that clap does not merge their values.
-fn with_own_copies(command: Command, options: &[Arg]) -> Command {
-    command.mut_subcommands(|subcommand| with_own_copies(subcommand.args(options), options))
+/// Makes each command's copies of the global options its own, so that clap does not merge their values.
+fn with_separate_options(command: Command) -> Command {
+    command.mut_args(|option| option.global(false)).mut_subcommands(with_separate_options)
 }
 
 /// Returns a doubt for each argument of the Redis command that looks like an option. `words` is the whole line.

@@ -101,7 +101,9 @@ use crate::credentials;
 use crate::endpoint::Endpoint;
 use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx, Use};
+use crate::flags::{
+    Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx, Use, commands_to_complete,
+};
 use crate::input::{self, Files, Notation};
 use crate::render::{self, Output, View};
 
@@ -295,7 +297,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Completions { shell } => {
             // Generate into memory, because `clap_complete` panics on a broken pipe.
             let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut Cli::command(), "kvcli", &mut script);
+            clap_complete::generate(*shell, &mut commands_to_complete(), "kvcli", &mut script);
             output.out.write_all(&script)?;
             Exit::Ok
         }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 use kvd_client::blocking::Client;
 use kvd_client::{ListOptions, ListValues};
 use kvd_rest::database::Selection;
@@ -16,7 +16,7 @@ use rustyline::{Context, Helper};
 use crate::endpoint::Endpoint;
 use crate::escape::{EscapeStyle, escape, escape_as};
 use crate::exit::Failure;
-use crate::flags::Cli;
+use crate::flags::{all_commands, commands_to_complete};
 use crate::run::select;
 use crate::syntax;
 
@@ -115,10 +115,10 @@ impl Completion {
 
 /// Returns the command tree, including the shell-only commands.
 fn commands() -> Command {
-    let commands = Cli::command();
-    let tx = commands.find_subcommand("tx").expect("the `tx` command exists");
+    let built = all_commands();
+    let tx = built.find_subcommand("tx").expect("the `tx` command exists");
     let short: Vec<_> = tx.get_subcommands().filter(|command| command.get_name() != "rollback").cloned().collect();
-    let mut commands = commands.subcommands(short).subcommand(Command::new("exit"));
+    let mut commands = commands_to_complete().subcommands(short).subcommand(Command::new("exit"));
     commands.build();
     commands
 }
