@@ -113,7 +113,8 @@ pub(crate) async fn route(
     // Always consume the flag, because it applies only to this request.
     let is_late = client.is_late.take();
     if let Some(term) = term_of_write(head, client) {
-        let is_accepted = Box::pin(member.accepts_forwarded(term)).await?;
+        // The follower may know a leader even if this member does not, and it has its own deadline.
+        let is_accepted = Box::pin(member.accepts_forwarded(term)).await.unwrap_or(false);
         return Ok(if is_accepted { HERE } else { RequestRoute::Back });
     }
     // A wait is never proxied twice, because the first follower drops its connection to a former leader.

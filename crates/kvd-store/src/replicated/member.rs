@@ -221,21 +221,21 @@ impl Member {
             Leader::Remote(_) => !is_forwarded || self.is_handing_over(),
         };
 
-        let waited = tokio::select! {
+        let known = tokio::select! {
             biased;
-            waited = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => waited,
+            waited = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => {
+                waited.ok().and_then(Result::ok).map(|leader| leader.clone())
+            }
             // A member that is shutting down no longer receives the leader's messages, so waiting for a leader would
-            // only delay its exit.
-            () = self.watches_end() => return Err(StoreError::NoLeader),
+            // only delay its exit. The channel notifies its receivers one at a time, so the shutdown can see the next
+            // leader and begin before this task is notified.
+            () = self.watches_end() => Some(self.leader()).filter(is_known),
         };
 
-        match waited {
-            Ok(Ok(leader)) => match &*leader {
-                Leader::Local => Ok(None),
-                Leader::Remote(peer) => Ok(Some(peer.clone())),
-                Leader::Unknown => Err(StoreError::NoLeader),
-            },
-            _ => Err(StoreError::NoLeader),
+        match known {
+            Some(Leader::Local) => Ok(None),
+            Some(Leader::Remote(peer)) => Ok(Some(peer)),
+            Some(Leader::Unknown) | None => Err(StoreError::NoLeader),
         }
     }
 

@@ -162,6 +162,41 @@ async fn a_stopping_leader_returns_the_first_request_of_a_new_connection() {
     assert!(nodes[0].wait().success());
 }
 
+#[tokio::test]
+async fn a_stopping_member_returns_a_request_although_it_knows_no_leader() {
+    let mut nodes = start_cluster(&[]);
+    let address = nodes[0].address();
+    let cluster = || -> Value { serde_json::from_slice(&ask(address, "GET /v1/cluster", b"").body).unwrap() };
+    let mut forwarder = Forwarder::connect(&nodes, cluster()["term"].as_u64().unwrap()).await;
+
+    nodes[1..].iter_mut().for_each(Server::kill);
+    eventually(|| cluster()["members"].as_array().unwrap().iter().all(|member| member["role"] != "leader"));
+
+    // The member reads both requests at once, so the first response shows that it has received the second request.
+    forwarder.send(&[request("HEAD /healthz", b""), request("POST /v1/incr/late", b"")].concat()).await;
+    forwarder.read_head().await;
+    nodes[0].signal(Signal::TERM);
+
+    let head = forwarder.read_head().await;
+    assert!(head.contains("kvd-returned"), "{head}");
+    assert!(nodes[0].wait().success());
+}
+
+#[test]
+fn a_write_through_a_follower_fails_if_the_former_leader_has_no_quorum() {
+    let mut nodes = Nodes::unpartitioned_with(4, &[]);
+    eventually(|| open(&nodes[1]).run_line("SET key 1") == "OK");
+
+    nodes[2..].iter_mut().for_each(Server::kill);
+    eventually(|| nodes[0].log().contains("this member is no longer the leader"));
+
+    // The follower closes the connection instead if it loses contact with the former leader meanwhile.
+    let mut connection = open(&nodes[1]);
+    connection.send(b"SET key 2\r\n");
+    let reply = connection.try_read().map(|reply| reply.to_string());
+    assert!(reply.as_ref().is_none_or(|reply| reply.starts_with("(error) CLUSTERDOWN")), "{reply:?}");
+}
+
 #[test]
 fn writes_behind_a_script_continue_when_the_transfer_is_refused() {
     check_writes_behind_a_script(start_cluster(SETTINGS), &[0, 1], |nodes| {

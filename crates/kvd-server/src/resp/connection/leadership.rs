@@ -13,7 +13,7 @@ use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::resp::proxy::{self, ConnectionState};
 use crate::resp::socket::Socket;
-use crate::state::ServerState;
+use crate::state::{ServerState, State};
 
 /// The flags that a connection shares with [`follow_leadership`].
 #[derive(Default)]
@@ -62,6 +62,9 @@ pub(super) async fn accept_proxied(
         match member.accepts_forwarded(term).await {
             Ok(true) => return Ok(Some((stream, Box::new(state)))),
             Ok(false) => {}
+            // A stopping member has not waited for a leader, so its follower may find one.
+            Err(_) if server.state() == State::Stopping => {}
+            // A follower has no deadline across its attempts, and would send the connection here again.
             Err(_) => return proxy::refuse(server, &mut Socket::new(stream, timer, server)).await.map(|()| None),
         }
     }
