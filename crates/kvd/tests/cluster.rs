@@ -2,6 +2,7 @@
 //! standalone server is converted and two others join it. Also runs the recovery procedures in docs/recovery.md.
 
 mod addresses;
+mod demo;
 mod growing;
 pub(crate) mod trio;
 mod watches;
@@ -15,10 +16,9 @@ use kvd_client::{Condition, Key, Reads, Set};
 use kvd_testkit::{Machine, Network, RespConnection, RespReply, resp_request};
 use toml::Table;
 
-use crate::rest::support::{ask, json};
+use self::trio::eventually;
 
 const GUIDE: &str = include_str!("../../../docs/cluster.md");
-const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const RECOVERY: &str = include_str!("../../../docs/recovery.md");
 const SECURITY: &str = include_str!("../../../docs/SECURITY.md");
@@ -195,12 +195,17 @@ fn logs(text: &str) -> String {
 
 /// Retries a request for as long as it fails with the error `code`.
 fn retry_on<T>(code: &str, request: impl Fn() -> Result<T, kvd_client::Error>) -> T {
-    loop {
-        match request() {
-            Ok(response) => return response,
-            Err(error) => assert_eq!(error.code(), Some(code), "{error}"),
-        }
-    }
+    eventually(|| {
+        let response = request().inspect_err(|error| assert_eq!(error.code(), Some(code), "{error}"));
+        response.map_err(|error| error.to_string())
+    })
+}
+
+/// Transfers the leadership to the member with the index `to`. An attempt fails if a slow disk delays the votes.
+fn transfer(client: &Client, to: usize) {
+    let id = client.cluster().unwrap().members[to].id;
+    eventually(|| client.lead(id).map_err(|error| error.to_string()));
+    assert_eq!(leader(client), to);
 }
 
 #[test]
@@ -347,14 +352,22 @@ fn three_members_replicate_and_survive_leader_failure() {
     let ids: Vec<u64> = client.cluster().unwrap().members.iter().map(|member| member.id).collect();
     let before = leader(client);
     assert_eq!(client.remove_member(ids[before]).unwrap_err().code(), Some("members-unchanged"));
-    client.lead(ids[(before + 1) % 3]).unwrap();
-    assert_eq!(leader(client), (before + 1) % 3);
+    transfer(client, (before + 1) % 3);
     for mut connection in listening {
         assert!(connection.is_closed());
     }
+}
+
+#[test]
+fn a_member_stops_is_removed_and_joins_again() {
+    let Some(network) = Network::enter("cluster::a_member_stops_is_removed_and_joins_again") else { return };
+    let cluster = Cluster::start(&network);
+    let Cluster { machines, clients, .. } = &cluster;
+    let ids: Vec<u64> = clients[0].cluster().unwrap().members.iter().map(|member| member.id).collect();
 
     // A clean shutdown transfers leadership first.
-    let stopped = leader(&clients[rest[0]]);
+    let stopped = 1;
+    transfer(&clients[0], stopped);
     machines[stopped].run("kvd stop");
     let next = &clients[(stopped + 1) % 3];
     next.set("last", "3").unwrap();
@@ -364,6 +377,14 @@ fn three_members_replicate_and_survive_leader_failure() {
     next.remove_member(ids[stopped]).unwrap();
     assert_eq!(next.cluster().unwrap().members.len(), 2);
     assert_eq!(next.get("last").unwrap().unwrap().bytes, "3");
+
+    // After two snapshots, the log no longer starts at the beginning.
+    for count in 1..=MISSED {
+        next.set("missed", count.to_string()).unwrap();
+        for at in (0..3).filter(|at| *at != stopped) {
+            machines[at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
+        }
+    }
 
     // The removed member refuses to start. It can rejoin with an empty data directory, and if it is removed while
     // running, it finds out immediately.
@@ -378,57 +399,24 @@ fn three_members_replicate_and_survive_leader_failure() {
     let joined = members.iter().max_by_key(|member| member.id).expect("the cluster has members");
     next.remove_member(joined.id).unwrap();
     removed.run(&wait_for_removal);
-
-    // Run the README's example of three members on one machine.
-    let fifth = network.machine(5);
-    let output = fifth.run(&blocks(README, "Beyond one server", "sh").concat());
-    assert!(output.contains("hello") && output.contains("127.0.0.1:7492"), "{output}");
-    // `kvd cluster try` restarts a killed member.
-    let output = fifth.run(
-        "kvd cluster try && kill -9 $(head -1 kvd-try/2/kvd.pid) && kvd cluster try
-        kvcli --url 127.0.0.1:7481 get greeting && kvd cluster try --stop",
-    );
-    assert!(output.contains("hello"), "{output}");
-
-    // One token protects all its members, also after a restart.
-    fifth.run(
-        "kvd cluster try && secret=$(kvd token create ops --admin) && kvd cluster try --stop && kvd cluster try
-        for port in 7480 7481 7482; do
-            kvcli --url 127.0.0.1:$port get greeting && exit 1
-            until KVD_TOKEN=$secret kvcli --url 127.0.0.1:$port get greeting; do :; done
-        done
-        kvd cluster try --stop",
-    );
-
-    // Its ports are fixed, so it asks the user to stop a server that uses one of them.
-    fifth.run("kvd start --data-dir other");
-    let error = fifth.run_failing("kvd cluster try");
-    assert!(error.contains("127.0.0.1:7480 is in use") && !error.contains("choose another"), "{error}");
-    fifth.run("kvd stop --data-dir other && kvd cluster try && kvd cluster try --stop");
-
-    // Write more data than the log has preallocated space for.
-    for byte in 0..3 {
-        next.set("large", vec![byte; 40 << 20]).unwrap();
-    }
-    assert_eq!(next.get("large").unwrap().unwrap().bytes, vec![2; 40 << 20]);
 }
 
 #[test]
-fn the_demo_cluster_starts_with_the_chosen_reads() {
-    let Some(network) = Network::enter("cluster::the_demo_cluster_starts_with_the_chosen_reads") else { return };
-    let machine = network.machine(1);
+fn values_may_exceed_the_preallocated_log() {
+    let Some(network) = Network::enter("cluster::values_may_exceed_the_preallocated_log") else { return };
+    let cluster = Cluster::start(&network);
 
-    machine.run("kvd cluster try --reads lease && kvcli set greeting=hello");
-    for port in 7480..=7482 {
-        let settings = machine.within(|| json(&ask(([127, 0, 0, 1], port).into(), "GET /v1/admin/settings", b"")));
-        let reads = settings["settings"].as_array().unwrap().iter().find(|setting| setting["name"] == "cluster.reads");
-        assert_eq!(reads.unwrap()["value"], r#""lease""#);
-        assert!(machine.run(&format!("kvcli --url 127.0.0.1:{port} get greeting")).contains("hello"));
+    // With two members, each write needs the disk of the follower.
+    let client = &cluster.clients[1];
+    let removed = client.cluster().unwrap().members[2].id;
+    transfer(client, 0);
+    client.remove_member(removed).unwrap();
+
+    // In a debug build on a busy machine, receiving such a value can delay the heartbeats until the leader steps down.
+    for byte in 0..3 {
+        retry_on("outcome-unknown", || client.set("large", vec![byte; 40 << 20]));
     }
-
-    let output = machine.run("kvd cluster try --reads local 2>&1");
-    assert!(output.contains("--reads has no effect on 127.0.0.1:7480"), "{output}");
-    machine.run("kvd cluster try --stop");
+    assert!(client.get("large").unwrap().unwrap().bytes == vec![2; 40 << 20]);
 }
 
 #[test]

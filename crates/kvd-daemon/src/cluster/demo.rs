@@ -11,7 +11,7 @@ use kvd_config::Address;
 use kvd_store::{PARTITIONS_DIR, SECRET_FILE};
 use kvd_types::Partitions;
 
-use crate::daemon::address_conflict_hint;
+use crate::daemon::{Instance, address_conflict_hint, running_pid};
 use crate::{note, print_line, print_warnings};
 
 /// The directory that holds the members' data directories.
@@ -83,7 +83,7 @@ pub(crate) fn start_demo(partitions: Option<Partitions>, reads: Option<&str>) ->
             arguments.extend(["--cluster", &peers, "--join", &join]);
         }
 
-        let is_running = kvd(member, &["status"]).is_ok();
+        let is_running = is_running(member)?;
         if is_running && reads.is_some() {
             print_warnings([format!(
                 "--reads has no effect on {rest}, which is already running: run `kvd cluster try --stop` first"
@@ -130,6 +130,21 @@ pub(crate) fn stop_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitCo
     }
     print_line(&format!("the cluster is stopped; its data is in {DIR}"))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether `member` is running, even if it is not ready.
+fn is_running(member: Member) -> anyhow::Result<bool> {
+    // A killed member keeps its pid file locked until it exits. `kvd status` waits until the member's sockets close, so
+    // `running_pid` then sees that the member is exiting.
+    if kvd(member, &["status"]).is_ok() {
+        return Ok(true);
+    }
+
+    let is_running = running_pid(&Instance::new(&member.dir()))?.is_some();
+    if is_running {
+        note(&format!("{} is running, but is not ready at the moment", member.rest()));
+    }
+    Ok(is_running)
 }
 
 /// Fails if another program listens on a port of `member`. The server's own error suggests flags that the demo lacks.

@@ -51,7 +51,7 @@ pub(crate) use restart::restart;
 pub(crate) use safeguards::Safeguards;
 pub(crate) use selector::ServerSelector;
 pub(crate) use sources::{Sources, is_from_file};
-pub(crate) use start::start;
+pub(crate) use start::{running_pid, start};
 pub(crate) use state::address_conflict_hint;
 pub(crate) use status::status;
 pub(crate) use stop::{StopArgs, stop};

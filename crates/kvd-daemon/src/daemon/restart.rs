@@ -10,7 +10,7 @@ use kvd_journal::{Disk, RealDisk};
 use kvd_store::has_data;
 
 use super::reload::print_file_warnings;
-use super::start::{launch, running};
+use super::start::{launch, running_pid};
 use super::stop::{check_saved, terminate};
 use super::{ANOTHER_DIR, Instance, Launch, OwnSettings, Ready, ServerSelector, StopArgs};
 use crate::{print_line, print_warnings};
@@ -25,7 +25,7 @@ pub(crate) fn restart(own: &OwnSettings<'_>, which: &ServerSelector, ending: &St
         bail!("{}\nnothing was done", which.not_found(config)?)
     };
     let dir = quoted(instance.dir());
-    let Some(pid) = running(&instance)? else {
+    let Some(pid) = running_pid(&instance)? else {
         return start_again(&instance, own, which);
     };
 

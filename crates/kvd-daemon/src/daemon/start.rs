@@ -44,7 +44,7 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 
     let instance = Instance::create(dir, ANOTHER_DIR)?;
     // In-memory servers can share a directory.
-    if let Some(pid) = running(&instance)?
+    if let Some(pid) = running_pid(&instance)?
         && loaded.config.durability.is_some()
     {
         bail!(instance.running_message(pid));
@@ -79,7 +79,7 @@ fn check_file_is_readable_again(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
-pub(super) fn running(instance: &Instance) -> anyhow::Result<Option<Pid>> {
+pub(crate) fn running_pid(instance: &Instance) -> anyhow::Result<Option<Pid>> {
     if let Some(pid) = running::holder(instance)?.filter(|pid| kvd_platform::is_exiting(*pid))
         && let Ok(process) = Process::open(pid)
     {
@@ -90,7 +90,7 @@ pub(super) fn running(instance: &Instance) -> anyhow::Result<Option<Pid>> {
 
 /// Starts a server as described by `how`, and waits until it is ready. It uses `instance`, or the next free instance.
 pub(super) fn launch(mut instance: Instance, how: &Launch) -> anyhow::Result<ExitCode> {
-    while running(&instance)?.is_some() {
+    while running_pid(&instance)?.is_some() {
         instance = instance.next();
     }
 
