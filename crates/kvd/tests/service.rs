@@ -156,6 +156,8 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
         limited.set(format!("{key}"), vec![7; 300_000]).unwrap();
     }
 
+    // This snapshot exceeds the lower limit. It also empties the journal, so that only that limit can cause the next snapshot.
+    limited.snapshot().unwrap();
     let overfilled = Some(limited.stats().unwrap().revision);
     lower("2MiB");
     for key in 0..8 {
