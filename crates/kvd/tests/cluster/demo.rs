@@ -18,7 +18,9 @@ fn the_readmes_example_works_and_a_killed_member_restarts() {
     assert!(output.contains("hello") && output.contains("127.0.0.1:7492"), "{output}");
 
     let output = machine.run(
-        "kvd cluster try && kill -9 $(head -1 kvd-try/2/kvd.pid) && kvd cluster try
+        "kvd cluster try
+        kill -9 $(head -1 kvd-try/2/kvd.pid)
+        kvd cluster try
         kvcli --url 127.0.0.1:7481 get greeting && kvd cluster try --stop",
     );
     assert!(output.contains("hello"), "{output}");
@@ -49,7 +51,10 @@ fn one_token_protects_all_members_after_a_restart() {
     machine.run("kvd cluster try && kvcli set greeting=hello && kvd cluster try --stop");
 
     machine.run(
-        "kvd cluster try && secret=$(kvd token create ops --admin) && kvd cluster try --stop && kvd cluster try
+        "kvd cluster try
+        secret=$(kvd token create ops --admin)
+        kvd cluster try --stop
+        kvd cluster try
         for port in 7480 7481 7482; do
             kvcli --url 127.0.0.1:$port get greeting && exit 1
             KVD_TOKEN=$secret timeout 60 sh -c \"until kvcli --url 127.0.0.1:$port get greeting; do :; done\"
