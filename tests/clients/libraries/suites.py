@@ -23,6 +23,11 @@ KNOWN = [
         "assert 'value' is None",
         ["test_check_and_set_with_int_ttl"],
     ),
+    (
+        "the test clears its flag after it has sent the task, so it fails on any server if the worker is faster",
+        "assert assertion_result",
+        ["test_replaced_task_nesting_level_0", "test_replaced_task_nesting_level_1"],
+    ),
 ]
 
 
