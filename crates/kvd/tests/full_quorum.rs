@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kvd_testkit::{Mount, Nodes, RespConnection, RespReply, Server, not_tested};
+use kvd_testkit::{Mount, Nodes, RespConnection, RespReply, not_tested, resp_request};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -75,15 +75,48 @@ fn add_ballast(mount: &Mount, is_shared: bool) -> PathBuf {
     path
 }
 
+/// A client whose connection may close, but only if a leader with a full disk has transferred its leadership.
+///
+/// On a shared disk, the leader can run out of space before its followers report a shortage. The outcome of the commands
+/// that are in flight during its transfer is unknown.
+struct Writer<'a> {
+    nodes: &'a Nodes,
+    node: usize,
+    connection: RespConnection,
+}
+
+impl<'a> Writer<'a> {
+    fn connect(nodes: &'a Nodes, node: usize) -> Writer<'a> {
+        Writer { nodes, node, connection: RespConnection::open(nodes[node].resp_address()) }
+    }
+
+    /// Runs a command. If the connection closes, reconnects and returns `None`.
+    fn try_command(&mut self, arguments: &[&str]) -> Option<RespReply> {
+        let is_sent = self.connection.try_send(&resp_request(arguments)).is_ok();
+        if is_sent && let Some(reply) = self.connection.try_read() {
+            return Some(reply);
+        }
+
+        eventually(|| {
+            let has_transferred = self.nodes.iter().any(|node| node.log().contains("transferring the leadership"));
+            if has_transferred { Ok(()) } else { Err("a connection has closed without a transfer".to_owned()) }
+        });
+        *self = Writer::connect(self.nodes, self.node);
+        None
+    }
+}
+
 /// Writes new keys until several have been refused, and checks that a refused write has no effect.
-fn write_until_refused(server: &Server, writer: usize, value: &str) {
-    let mut client = RespConnection::open(server.resp_address());
+fn write_until_refused(nodes: &Nodes, writer: usize, value: &str) {
+    let mut client = Writer::connect(nodes, writer % 3);
     let mut refused = 0;
     for number in 0.. {
         let key = format!("new{writer}-{number}");
-        let RespReply::Error(error) = client.command(&["SET", &key, value]) else { continue };
+        let Some(RespReply::Error(error)) = client.try_command(&["SET", &key, value]) else { continue };
         assert!(error.starts_with("MISCONF the disk is full"), "{error}");
-        assert_eq!(client.command(&["EXISTS", &key]), RespReply::Integer(0));
+
+        let exists = eventually(|| client.try_command(&["EXISTS", &key]).ok_or("the connection closes".to_owned()));
+        assert_eq!(exists, RespReply::Integer(0));
 
         refused += 1;
         if refused == 10 {
@@ -101,9 +134,8 @@ fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: 
     let value = "x".repeat(value_bytes);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let server = &nodes[writer % 3];
             let value = &value;
-            scope.spawn(move || write_until_refused(server, writer, value));
+            scope.spawn(move || write_until_refused(nodes, writer, value));
         }
     });
 
@@ -113,6 +145,8 @@ fn check_full_disks(nodes: &Nodes, mounts: &[Mount], cause: Cause, value_bytes: 
         assert_eq!(client.command(&["DEL", &format!("key{key}")]), RespReply::Integer(1));
     }
 
+    // A transfer of the leadership may have closed the first connection.
+    let mut client = RespConnection::open(nodes[0].resp_address());
     if cause == Cause::OtherFile {
         for node in nodes.iter() {
             wait_for_report(node, "disk", true);
