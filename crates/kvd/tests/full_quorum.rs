@@ -98,7 +98,7 @@ impl<'a> Writer<'a> {
         }
 
         eventually(|| {
-            let has_transferred = self.nodes.iter().any(|node| node.log().contains("transferring the leadership"));
+            let has_transferred = self.nodes.iter().any(|node| node.log().contains("this member's disk is full"));
             if has_transferred { Ok(()) } else { Err("a connection has closed without a transfer".to_owned()) }
         });
         *self = Writer::connect(self.nodes, self.node);
