@@ -169,8 +169,9 @@ pub(crate) async fn read(
         }
 
         if length > read.capacity() {
-            // A body of unknown length is copied as it grows.
-            let capacity = announced.map_or(length.max(read.len() / 2 * 3).min(bytes_max), |length| length as usize);
+            // A body of unknown length is copied as it grows. A cache would evict keys for any capacity beyond the limits.
+            let grown = length.max(read.len() / 2 * 3).min(bytes_max).min(memory_bytes_max);
+            let capacity = announced.map_or(grown, |length| length as usize);
             charge.reserve_beyond(read.len(), read.len() + capacity).await?;
             read.reserve_exact(capacity - read.len());
             charge.set(capacity);

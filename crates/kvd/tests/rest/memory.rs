@@ -6,9 +6,13 @@ use kvd_client::blocking::Client;
 use kvd_client::{Key, Set, StatsAnswer};
 use kvd_testkit::{RawConnection, RawResponse, Server};
 
+use crate::cluster::trio::eventually;
 use crate::rest::support::{ask, client, code, json, request};
 
 const LIMIT: u64 = 4 << 20;
+
+/// The memory that a connection holds besides the large body that it is receiving.
+const READ_BUFFER_BYTES: u64 = 512 << 10;
 
 /// Sets up to `most` keys, stopping at the first rejected write. Returns the number of keys stored.
 fn fill(server: &Server, most: usize) -> usize {
@@ -164,25 +168,42 @@ fn in_flight_bodies_evict_at_most_half_of_a_cache() {
     let refused = begin_put(&server, 6_000_000).read_response();
     assert_eq!((refused.status, code(&refused)), (507, "memory-full".to_owned()));
     assert!(refused.text().contains("half of it with eviction"), "expected the reason: {}", refused.text());
-    let mut unannounced = RawConnection::open(server.address());
-    unannounced.send(b"PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3D0900\r\n");
-    drop(unannounced.try_send(&[b'v'; 2_200_000]));
-    assert_eq!(unannounced.read_response().status, 507);
-    drop(unannounced);
-    while client.stats().unwrap().memory.buffers > 100_000 {}
 
-    // A slow body that fits keeps its reservation. The connection's read buffer counts too.
+    // A slow body that fits keeps its reservation.
     let mut slow = begin_put(&server, 2_000_000);
     slow.send(&[b'v'; 1_500_000]);
     while client.stats().unwrap().memory.buffers < 1_500_000 {}
 
     client.set("small", "value").unwrap();
     let remaining = settled(&client).keys;
-    assert!(remaining >= keys * 3 / 8 && remaining < keys, "{remaining} of {keys}");
+    assert!(remaining < keys, "{remaining} of {keys}");
+
+    // The connection's read buffer counts too, and eviction removes several keys at a time.
+    let keys_to_evict = (LIMIT / 2 + READ_BUFFER_BYTES) / 10_000;
+    assert!(keys - remaining <= keys_to_evict + 10, "{remaining} of {keys}");
 
     slow.send(&[b'v'; 500_000]);
     assert!(slow.read_response().status < 300);
     assert_eq!(client.get("slow").unwrap().unwrap().bytes.len(), 2_000_000);
+}
+
+#[test]
+fn a_body_of_unknown_length_holds_at_most_half_of_a_cache() {
+    let server = Server::start_with(&["--in-memory", "--max-memory", "4MiB", "--set", "memory.policy=evict"]);
+    let client = client(&server);
+    let mut chunked = RawConnection::open(server.address());
+    chunked.send(b"PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3D0900\r\n");
+
+    // The body's buffer grows in steps, but not beyond the largest body that the server accepts.
+    chunked.send(&[b'v'; 2_090_000]);
+    eventually(|| {
+        let body_bytes = client.stats().unwrap().memory.buffers.saturating_sub(READ_BUFFER_BYTES);
+        let is_near_half = body_bytes.abs_diff(LIMIT / 2) < 20_000;
+        if is_near_half { Ok(()) } else { Err(format!("the body holds {body_bytes} bytes")) }
+    });
+
+    chunked.send(&[b'v'; 10_000]);
+    assert_eq!(chunked.read_response().status, 507);
 }
 
 #[test]
