@@ -179,7 +179,7 @@ fn in_flight_bodies_evict_at_most_half_of_a_cache() {
     assert!(remaining < keys, "{remaining} of {keys}");
 
     // The connection's read buffer counts too, and eviction removes several keys at a time.
-    let keys_to_evict = (LIMIT / 2 + READ_BUFFER_BYTES) / 10_000;
+    let keys_to_evict = (2_000_000 + READ_BUFFER_BYTES) / 10_000;
     assert!(keys - remaining <= keys_to_evict + 10, "{remaining} of {keys}");
 
     slow.send(&[b'v'; 500_000]);
